@@ -30,7 +30,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // `cargo test --all-targets` also runs this binary: skip the measurements.
         return Ok(());
     }
-    let (is_small, is_fast) = (footprint().await?, handlers().await?);
+    let is_small = footprint().await?;
+    let is_fast = handlers().await?;
     if is_small && is_fast { Ok(()) } else { Err("a result missed its target (shown in parentheses)".into()) }
 }
 

@@ -45,7 +45,8 @@ pub fn place_order(database: &mut Connection, customer: &str, remind_in: Millis)
     let order = transaction.last_insert_rowid();
     let mut reminder = TaskSpec::new(vec![remind_at], Target::Handler(HandlerTarget::new("remind")));
     reminder.payload = Some(Json::from_value(&customer.into()));
-    let (name, task) = (format!("remind-of-order-{order}"), serde_json::to_string(&reminder)?);
+    let name = format!("remind-of-order-{order}");
+    let task = serde_json::to_string(&reminder)?;
     transaction.execute("INSERT INTO outbox (name, task) VALUES (?1, ?2)", [name, task])?;
     transaction.commit()?;
     Ok(order)
@@ -58,7 +59,8 @@ pub fn place_order(database: &mut Connection, customer: &str, remind_in: Millis)
 ///
 /// Takes the connection by `&mut` because threads cannot share it.
 pub async fn relay(database: &mut Connection, client: &Client) -> Result<usize, Error> {
-    let (rows, mut submitted) = (pending_rows(database)?, 0);
+    let rows = pending_rows(database)?;
+    let mut submitted = 0;
     for (id, name, task) in rows {
         if let Some(reason) = submit(client, id, name, &task).await? {
             database.execute("UPDATE outbox SET refused = ?1 WHERE id = ?2", (reason, id))?;
@@ -112,7 +114,8 @@ async fn main() -> Result<(), Error> {
     node.ready().await?;
 
     let mut database = open("outbox-example/shop.db")?;
-    let (mut relay_database, client) = (open("outbox-example/shop.db")?, node.client());
+    let mut relay_database = open("outbox-example/shop.db")?;
+    let client = node.client();
     tokio::spawn(async move {
         loop {
             if let Err(error) = relay(&mut relay_database, &client).await {

@@ -62,7 +62,8 @@ fn shop_app(client: Client, shop: Shop) -> (App<Shop>, Task<Order, ()>) {
     });
 
     let fulfil = app.task("fulfil").durable(&["ship"]).handler(async |job, order: Order| {
-        let (steps, shop) = (job.steps(), job.state());
+        let steps = job.steps();
+        let shop = job.state();
         steps.run("charge", &order, async |order, _key| shop.record("charge", order)).await?;
         if order.cents > 100_000
             && let Err(failure) = steps.wait::<()>("approve", Wait::new().prompt("Ship it?").timeout(DAY)).await

@@ -220,7 +220,9 @@ impl NodeBuilder {
 
     /// Replaces the disk, the clock and the handlers, for test clusters.
     pub(crate) fn for_test(mut self, disk: Arc<dyn Disk>, clock: Clock, handlers: Handlers) -> Self {
-        (self.data, self.clock, self.config.handlers) = (Some(Data::Disk(disk)), clock, handlers);
+        self.data = Some(Data::Disk(disk));
+        self.clock = clock;
+        self.config.handlers = handlers;
         self
     }
 

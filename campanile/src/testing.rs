@@ -115,8 +115,10 @@ pub fn attempt(task: &str) -> Attempt {
 
 /// Like [`attempt`], for a step of the workflow `task`. Set `item` or `undo` in the context's `workflow` as needed.
 pub fn step_attempt(task: &str, step: &str) -> Attempt {
-    let (mut attempt, mut context) = (attempt(task), StepContext::default());
-    (context.task, context.step) = (task.to_owned(), step.to_owned());
+    let mut attempt = attempt(task);
+    let mut context = StepContext::default();
+    context.task = task.to_owned();
+    context.step = step.to_owned();
     attempt.context.workflow = Some(context);
     attempt
 }
@@ -238,10 +240,12 @@ impl Cluster {
     {
         let function = Arc::new(function);
         for machine in self.machines.values() {
-            let (function, gateway) = (function.clone(), self.gateway.clone());
+            let function = function.clone();
+            let gateway = self.gateway.clone();
             machine.handlers.register_with(name, durable, move |context: HandlerContext, payload| {
                 let attempt = format!("{} {}", context.run, context.token);
-                let (work, gateway) = (function(context, payload), gateway.clone());
+                let work = function(context, payload);
+                let gateway = gateway.clone();
                 async move {
                     let output = work.await?;
                     if gateway.loses(attempt) {

@@ -405,7 +405,8 @@ impl Settings {
     /// Returns the keys of the settings that differ in `other`, and that a running node cannot change.
     pub fn needing_restart(&self, other: &Self) -> Vec<String> {
         let table = |settings: &Self| toml::Table::try_from(settings.clone().with_fallback(Self::defaults()));
-        let (old, new) = (table(self).unwrap_or_default(), table(other).unwrap_or_default());
+        let old = table(self).unwrap_or_default();
+        let new = table(other).unwrap_or_default();
         let changed = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
         let fixed: BTreeSet<&String> = changed.filter(|key| !RELOADED.contains(&key.as_str())).collect();
         fixed.into_iter().cloned().collect()

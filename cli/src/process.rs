@@ -71,7 +71,8 @@ pub async fn serve(config: ServeConfig, reread: impl Fn() -> Result<ServeConfig,
     let disk = FsDisk::with_block_cache(&config.data, config.block_cache_bytes)
         .map_err(|source| ServeError::Data { path: config.data.display().to_string(), source })?;
     restrict_data_dir(&config.data);
-    let (node_id, drain_timeout) = (config.node, config.drain_timeout.to_std());
+    let node_id = config.node;
+    let drain_timeout = config.drain_timeout.to_std();
     let commands = commands_config(&config)?;
     if let Some(path) = config.run_log.as_ref().filter(|path| *path != Path::new("-")) {
         let opened = std::fs::OpenOptions::new().append(true).create(true).mode(0o640).open(path);

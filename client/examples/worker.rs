@@ -42,7 +42,8 @@ pub async fn work(client: Client, drain_timeout: Duration) -> Result<(), Box<dyn
         .build()?;
 
     let handle = worker.handle();
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

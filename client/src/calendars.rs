@@ -15,7 +15,8 @@ impl Client {
 
     /// Returns all calendars of the namespace, by name.
     pub async fn list_calendars(&self) -> Result<Vec<CalendarView>> {
-        let (mut calendars, mut page_token) = (Vec::new(), None);
+        let mut calendars = Vec::new();
+        let mut page_token = None;
         loop {
             let target = self.namespace_path().literal("/calendars").query("limit", Some(limits::CALENDARS));
             let page: Page<_> = self.send(Call::get(target.query("page_token", page_token).finish())).await?.json()?;

@@ -42,8 +42,11 @@ pub(crate) struct Call {
 
 impl Call {
     pub fn new(method: Method, target: String, idempotency: Idempotency) -> Self {
-        let (headers, body) = (HeaderMap::new(), Bytes::new());
-        let (min_timeout, long_poll, max_timeout) = (Duration::ZERO, Duration::ZERO, Duration::MAX);
+        let headers = HeaderMap::new();
+        let body = Bytes::new();
+        let min_timeout = Duration::ZERO;
+        let long_poll = Duration::ZERO;
+        let max_timeout = Duration::MAX;
         Self { method, target, idempotency, headers, body, min_timeout, long_poll, max_timeout }
     }
 

@@ -59,7 +59,8 @@ impl Client {
 
     /// Returns what keeps the definitions of the client's namespace from working, up to about `max` findings.
     pub async fn list_findings(&self, max: usize) -> Result<Vec<Finding>> {
-        let (mut findings, mut page_token) = (Vec::new(), None);
+        let mut findings = Vec::new();
+        let mut page_token = None;
         loop {
             let target = self.namespace_path().literal("/findings").query("page_token", page_token);
             let page: Page<_> = self.send(Call::get(target.finish())).await?.json()?;

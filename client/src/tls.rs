@@ -56,7 +56,8 @@ impl Trusted {
         use crate::error::{Error, ErrorKind};
         let invalid =
             |reason: String| Error::new(ErrorKind::InvalidRequest, format!("invalid CA certificates: {reason}"));
-        let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
+        let mut roots = RootCertStore::empty();
+        let mut listed = Vec::new();
         match ca {
             None => roots.roots = webpki_roots::TLS_SERVER_ROOTS.to_vec(),
             Some(pem) => {

@@ -37,7 +37,8 @@ impl Client {
     /// so later steps may show a later state.
     pub async fn all_steps(&self, run: RunId, step: Option<&str>) -> Result<Vec<StepView>> {
         let limit = Some(campanile_model::limits::PAGE_ITEMS);
-        let (mut query, mut steps) = (StepQuery { step: step.map(str::to_owned), limit, page_token: None }, Vec::new());
+        let mut query = StepQuery { step: step.map(str::to_owned), limit, page_token: None };
+        let mut steps = Vec::new();
         loop {
             let page = self.list_steps(run, &query).await?;
             steps.extend(page.items);

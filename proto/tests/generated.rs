@@ -18,7 +18,8 @@ fn compile() -> protox::Compiler {
 
 #[test]
 fn the_generated_code_is_current() {
-    let (compiler, out) = (compile(), tempfile::tempdir().unwrap());
+    let compiler = compile();
+    let out = tempfile::tempdir().unwrap();
     let builder = tonic_prost_build::configure().build_transport(false).btree_map(".").out_dir(out.path());
     builder.compile_fds(compiler.file_descriptor_set()).unwrap();
     let code = fs::read(out.path().join("campanile.v1.rs")).unwrap();

@@ -49,7 +49,8 @@ impl ClockGuard {
         }
         let inner = &self.inner;
         let mut state = inner.state();
-        let (now, wall_us) = (inner.clock.instant(), inner.clock.now_us());
+        let now = inner.clock.instant();
+        let wall_us = inner.clock.now_us();
         let moved = now.saturating_duration_since(state.anchor.0);
         let moved_us = i64::try_from(moved.as_micros()).unwrap_or(i64::MAX);
         let jumped_us = wall_us.saturating_sub(state.anchor.1).saturating_sub(moved_us).unsigned_abs();

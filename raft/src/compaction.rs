@@ -50,8 +50,9 @@ pub async fn run(
     metrics: Arc<Metrics>,
     mut stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (mut snapshot_at, mut recorded_at, mut record_interval) =
-        (clock.instant(), clock.instant(), FIRST_RECORD_INTERVAL);
+    let mut snapshot_at = clock.instant();
+    let mut recorded_at = clock.instant();
+    let mut record_interval = FIRST_RECORD_INTERVAL;
     let mut snapshot_bytes = metrics.log_bytes.get();
     let mut growth = LogGrowth::default();
     let has_unreleased_entries = legacy::has_unreleased_entries(&mut log.clone()).await;
@@ -85,7 +86,8 @@ pub async fn run(
             tracing::warn!(%error, "cannot record the end of the log in the identity file; will retry");
         }
         if is_due && reached.is_some() {
-            (recorded_at, record_interval) = (now, (record_interval * 2).min(RECORD_INTERVAL));
+            recorded_at = now;
+            record_interval = (record_interval * 2).min(RECORD_INTERVAL);
         }
         if record_interval < CHECK_INTERVAL {
             continue;
@@ -105,7 +107,8 @@ pub async fn run(
             if is_idle && log.flush().await.is_err() {
                 return Ok(());
             }
-            (snapshot_at, snapshot_bytes) = (now, bytes);
+            snapshot_at = now;
+            snapshot_bytes = bytes;
         }
         growth.sample(bytes, last.map_or(0, |last| last.index), policy.keep_bytes / SAMPLES);
         let upto = snapshot.and_then(|snapshot| growth.purge(&policy, snapshot.index, needed.unwrap_or(u64::MAX)));
@@ -120,7 +123,8 @@ pub async fn run(
 
 /// Records in the identity file how far the log is both committed and synced.
 pub async fn record_log_end(identity: &Identity, log: &LogStore, committed: u64) -> io::Result<()> {
-    let (identity, until) = (identity.clone(), committed.min(log.synced()));
+    let identity = identity.clone();
+    let until = committed.min(log.synced());
     if until == 0 {
         return Ok(());
     }

@@ -193,7 +193,9 @@ fn split_record(mut record: Bytes) -> Result<(LogId, u8, Bytes), RecordError> {
     if crc32fast::hash(&record) != crc {
         return Err(RecordError::Checksum);
     }
-    let (index, term, kind) = (record.get_u64(), record.get_u64(), record.get_u8());
+    let index = record.get_u64();
+    let term = record.get_u64();
+    let kind = record.get_u8();
     Ok((log_id(term, index), kind, record))
 }
 

@@ -15,7 +15,8 @@ use crate::types::PeerNode;
 #[test]
 fn all_recorded_peer_formats_still_decode() {
     let mut fixtures = Fixtures::new("..", "peers.txt");
-    let (vote, id) = (StoredVote { term: 4, node: 2, committed: true }, StoredLogId { term: 3, index: 300 });
+    let vote = StoredVote { term: 4, node: 2, committed: true };
+    let id = StoredLogId { term: 3, index: 300 };
     let some = Some(id);
     let node = PeerNode { peer: "10.0.0.1:7801".into(), api: "10.0.0.1:7701".into() };
     let membership = StoredMembers {
@@ -117,9 +118,13 @@ fn all_recorded_peer_formats_still_decode() {
     let log = Some(RunLog { node: NodeId(2), attempt: 1, ended: true, items, next: 4, unreachable: Vec::new() });
     fixtures.add(&RunQueryReply { log, blocked_by: Some("why".into()) });
     let mut load = campanile_model::api::NodeLoad::default();
-    (load.node, load.disk_free_bytes, load.disk_total_bytes) = (NodeId(2), 5, 9);
+    load.node = NodeId(2);
+    load.disk_free_bytes = 5;
+    load.disk_total_bytes = 9;
     load.samples.push(Default::default());
-    (load.samples[0].decisions, load.samples[0].webhooks, load.samples[0].requests) = (1, 2, 3);
+    load.samples[0].decisions = 1;
+    load.samples[0].webhooks = 2;
+    load.samples[0].requests = 3;
     fixtures.add(&LoadRequest);
     let worker = campanile_model::WorkerName { namespace: "default".into(), name: "w".into() };
     fixtures.add(&EndClaimRequest { worker, claim_id: "17".into() });

@@ -351,7 +351,8 @@ impl Heartbeats {
             let at = inner.origin.checked_add(Duration::from_micros(measured.responded_us))?;
             Some((measured.ahead_us, at))
         });
-        let (ahead_us, measured_at) = (measured.map(|(ahead_us, _)| ahead_us), measured.map_or(now, |(_, at)| at));
+        let ahead_us = measured.map(|(ahead_us, _)| ahead_us);
+        let measured_at = measured.map_or(now, |(_, at)| at);
         let (matched, last) = inner.replicated_to(node);
         let mut peer = PeerStatus {
             last_seen: now,
@@ -395,7 +396,8 @@ impl Heartbeats {
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         let inner = &self.inner;
         let mut changes = inner.leadership.clone();
-        let (mut draining, mut is_behind) = (inner.draining.subscribe(), inner.is_behind.subscribe());
+        let mut draining = inner.draining.subscribe();
+        let mut is_behind = inner.is_behind.subscribe();
         loop {
             let leadership = *changes.borrow_and_update();
             self.retention_time();
@@ -511,7 +513,8 @@ impl Inner {
         let measured = self.state().liveness.measured.filter(|measured| measured.term == term);
         let number = self.heartbeats_sent.fetch_add(1, Ordering::Relaxed) + 1;
         let draining = *self.draining.borrow() || *self.is_behind.borrow();
-        let (max_level, capacity) = (self.levels.newest(), *self.capacity.borrow());
+        let max_level = self.levels.newest();
+        let capacity = *self.capacity.borrow();
         let sends_capacity = capacity != Capacity::default();
         let capacity = Trailing(sends_capacity.then(|| Box::new(capacity)));
         let message = HeartbeatRequest {
@@ -524,7 +527,8 @@ impl Inner {
             capacity,
         };
         let channel = self.peers.channel(leader, &address, Traffic::Control);
-        let (sent, sent_us) = (self.clock.instant(), self.clock.now_us());
+        let sent = self.clock.instant();
+        let sent_us = self.clock.now_us();
         let response = channel.call(wire::HEARTBEAT, &message, self.timing.call_timeout()).await;
         let Ok(HeartbeatResponse::Leader { term, clock, lease }) = response else {
             self.state().liveness.measured = None;

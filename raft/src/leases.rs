@@ -36,7 +36,8 @@ impl Leases {
 
     /// Grants leases to exactly these incarnations from now on. The state at index `granted_at` says that they are up.
     pub fn grant_to(&mut self, holders: BTreeMap<NodeId, u64>, granted_at: u64) {
-        (self.holders, self.granted_at) = (holders, granted_at);
+        self.holders = holders;
+        self.granted_at = granted_at;
     }
 
     /// Returns whether this incarnation gets a lease, and the log index at which that was decided.
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_component_that_is_ahead_does_not_make_the_lease_valid_for_others() {
-        let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
+        let mut leases = Leases::default();
+        let now = campanile_seam::clock::instant();
         leases.accept(7, now + Duration::from_secs(1));
         assert!(leases.may_deliver(9, now));
         assert!(!leases.may_deliver(6, now), "this component has not seen the node's fence");
@@ -110,7 +112,8 @@ mod tests {
 
     #[test]
     fn an_earlier_grant_serves_a_component_that_has_not_reached_a_later_one() {
-        let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
+        let mut leases = Leases::default();
+        let now = campanile_seam::clock::instant();
         let second = Duration::from_secs(1);
         leases.accept(7, now + second);
         (0..100).for_each(|_| leases.accept(9, now + 2 * second));
@@ -121,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_lease_is_valid_from_its_index_until_the_margin() {
-        let (mut leases, now) = (Leases::default(), campanile_seam::clock::instant());
+        let mut leases = Leases::default();
+        let now = campanile_seam::clock::instant();
         let second = Duration::from_secs(1);
         leases.accept(7, now + second);
         assert!(!leases.may_deliver(6, now));

@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn a_measurement_ages_from_the_leaders_response() {
-        let (responded, span) = (campanile_seam::clock::instant(), Duration::from_secs(1));
+        let responded = campanile_seam::clock::instant();
+        let span = Duration::from_secs(1);
         let reported = responded + Duration::from_secs(2);
         let peer = PeerStatus {
             last_seen: reported,

@@ -103,7 +103,9 @@ impl Replica {
             Build { partition: config.partition, levels: Levels::new(config.max_level), tls: config.tls.clone() };
         crate::damage::before_start(&disk, &config, &build, &supervisor).await?;
         let opened = {
-            let (disk, metrics, supervisor) = (disk.clone(), metrics.clone(), supervisor.clone());
+            let disk = disk.clone();
+            let metrics = metrics.clone();
+            let supervisor = supervisor.clone();
             let build = build.clone();
             let cache_bytes = config.limits.log_cache_bytes;
             seam::run_blocking(move || open(disk, &build, cache_bytes, metrics, supervisor)).await?
@@ -244,7 +246,8 @@ impl Replica {
         };
         supervisor.start("heartbeats", heartbeats.clone().run(stopping.clone()));
         supervisor.spawn("catch-up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
-        let (bootstrapping, mut stopped) = (bootstrap.clone().run(stopping.clone()), stopping.clone());
+        let bootstrapping = bootstrap.clone().run(stopping.clone());
+        let mut stopped = stopping.clone();
         supervisor.start("bootstrap", async move {
             // Returns when the node belongs to a cluster.
             bootstrapping.await;
@@ -622,7 +625,9 @@ impl Replica {
     pub async fn shutdown(mut self) {
         self.node.supervisor.begin_shutdown();
         self.stop.send_replace(true);
-        let (node, publisher, running) = (&self.node, &self.publisher, &mut self.running);
+        let node = &self.node;
+        let publisher = &self.publisher;
+        let running = &mut self.running;
         let ended = async {
             if let Err(error) = node.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not shut down cleanly");

@@ -101,8 +101,10 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result
     let store = open_state(target)?;
     store.verify().map_err(RestoreError::Damaged)?;
     let (applied, meta) = store.last_applied()?;
-    let (mut applier, first) = (store.applier(), applied + u64::from(meta.is_some()));
-    let (mut next, mut entries) = (first, log.entries(PARTITION, first).peekable());
+    let mut applier = store.applier();
+    let first = applied + u64::from(meta.is_some());
+    let mut next = first;
+    let mut entries = log.entries(PARTITION, first).peekable();
     while let Some((index, entry)) = entries.next().transpose()? {
         if index != next {
             return Err(RestoreError::MissingEntry(next));

@@ -92,7 +92,8 @@ impl SelfCheck {
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         let inner = self.inner;
         let heartbeats = &inner.deps.heartbeats;
-        let (mut leadership, mut draining) = (inner.deps.leadership.clone(), heartbeats.watch_draining());
+        let mut leadership = inner.deps.leadership.clone();
+        let mut draining = heartbeats.watch_draining();
         while !heartbeats.is_removed() {
             let round = async {
                 inner.poll().await;
@@ -172,13 +173,15 @@ impl Inner {
         if !is_leader && self.was_removed(deps.identity.node()) {
             return self.mark_removed();
         }
-        let (leader, now) = (deps.heartbeats.reachable_leader(), deps.clock.instant());
+        let leader = deps.heartbeats.reachable_leader();
+        let now = deps.clock.instant();
         // All peers would refuse a node that has not been added yet.
         let mut targets = if deps.log.is_empty() { Vec::new() } else { self.others() };
         {
             let mut state = self.state();
             if let Some(leader) = leader {
-                (state.leaderless_since, state.reachable) = (None, BTreeMap::new());
+                state.leaderless_since = None;
+                state.reachable = BTreeMap::new();
                 let is_fresh = |at: Instant| now.saturating_duration_since(at) < LEADER_INTERVAL;
                 let is_asked = state.last_asked.is_some_and(|(asked, at)| asked == leader && is_fresh(at));
                 if leader == deps.identity.node() || is_asked && !deps.heartbeats.is_draining() {

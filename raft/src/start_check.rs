@@ -119,7 +119,8 @@ impl KnownNodes {
                     answering.insert(peer);
                 }
                 Ok(HelloResponse { cluster: Some(theirs), empty: false, .. }) => {
-                    let (ours, theirs) = (ours.to_string(), ClusterId(theirs).to_string());
+                    let ours = ours.to_string();
+                    let theirs = ClusterId(theirs).to_string();
                     other_cluster.get_or_insert(StartError::OtherCluster { ours, peer, theirs });
                 }
                 Ok(_) | Err(_) => {}

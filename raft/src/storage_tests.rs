@@ -65,7 +65,8 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) -> std::io::Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_in_the_log_is_detected_and_fatal() {
-    let (hardware, supervisor) = (MemDisk::new(), Supervisor::default());
+    let hardware = MemDisk::new();
+    let supervisor = Supervisor::default();
     let mut log = LogStore::open(hardware.attach().as_ref(), &build(), 0, Arc::default(), supervisor.clone()).unwrap();
     append(&mut log, blanks(0, 10)).await.unwrap();
     hardware.power_off();
@@ -89,7 +90,8 @@ async fn a_flipped_bit_in_the_log_is_detected_and_fatal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn synced_writes_survive_power_loss_and_failed_ones_are_not_acked() {
-    let (hardware, supervisor) = (MemDisk::new(), Supervisor::default());
+    let hardware = MemDisk::new();
+    let supervisor = Supervisor::default();
     let mut log =
         LogStore::open(hardware.attach().as_ref(), &build(), 1 << 20, Arc::default(), supervisor.clone()).unwrap();
     append(&mut log, blanks(0, 5)).await.unwrap();
@@ -114,7 +116,8 @@ async fn a_leader_that_lacks_committed_entries_is_detected() {
     append(&mut log, blanks(0, 6)).await.unwrap();
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     log.save_committed(Some(log_id(1, 4))).await.unwrap();
-    let (leader, old) = (Vote::new(4, 2), Vote::new(2, 2));
+    let leader = Vote::new(4, 2);
+    let old = Vote::new(2, 2);
     for (vote, theirs) in [
         (leader, vec![log_id(1, 4), log_id(4, 5)]),
         (leader, vec![log_id(1, 2), log_id(1, 3), log_id(1, 4), log_id(4, 5)]),
@@ -128,7 +131,8 @@ async fn a_leader_that_lacks_committed_entries_is_detected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_that_wait_share_one_fsync() {
-    let (hardware, metrics) = (MemDisk::new(), Arc::new(Metrics::default()));
+    let hardware = MemDisk::new();
+    let metrics = Arc::new(Metrics::default());
     hardware.set_sync_delay(|| Box::pin(campanile_seam::clock::sleep(Duration::from_millis(20))));
     let mut log =
         LogStore::open(hardware.attach().as_ref(), &build(), 1 << 20, metrics.clone(), Supervisor::default()).unwrap();

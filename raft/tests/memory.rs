@@ -56,13 +56,15 @@ async fn the_log_tail_is_cached_encoded_and_freed_when_idle() {
     replica.propose(Lane::Api, vec![put("first")]).await.unwrap();
 
     let log_bytes = || replica.metrics().log_bytes.get() as usize;
-    let (held, logged) = (ALLOCATED.load(Ordering::Relaxed), log_bytes());
+    let held = ALLOCATED.load(Ordering::Relaxed);
+    let logged = log_bytes();
     assert!(held < 16 << 20, "an empty node holds {held} bytes");
     for round in 0..ROUNDS {
         let commands = (0..COMMANDS).map(|n| put(&format!("task-{round}-{n}"))).collect();
         replica.propose(Lane::Api, commands).await.unwrap();
     }
-    let (grown, logged) = (ALLOCATED.load(Ordering::Relaxed).saturating_sub(held), log_bytes() - logged);
+    let grown = ALLOCATED.load(Ordering::Relaxed).saturating_sub(held);
+    let logged = log_bytes() - logged;
     assert!(logged > 6_000_000, "only {logged} bytes of log were written");
     assert!(grown < logged * 6 / 5, "{grown} bytes are held for {logged} bytes of log");
 

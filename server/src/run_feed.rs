@@ -145,7 +145,8 @@ impl RunEvents {
             return None;
         }
         buffer.waiters_added += 1;
-        let (key, (sender, woken)) = ((run, buffer.waiters_added), oneshot::channel());
+        let key = (run, buffer.waiters_added);
+        let (sender, woken) = oneshot::channel();
         buffer.waiters.insert(key, sender);
         Some(EndWaiter { events: self.clone(), key, woken })
     }

@@ -110,7 +110,9 @@ impl OneNode {
     }
 
     pub async fn put(&self, name: &str, spec: TaskSpec) -> TaskId {
-        let (task, mode, begins) = (named(name), PutMode::Create, TaskStatus::Active);
+        let task = named(name);
+        let mode = PutMode::Create;
+        let begins = TaskStatus::Active;
         let put =
             PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         match self.write(Command::PutTask(Box::new(put))).await {

@@ -51,7 +51,8 @@ impl AdaptiveTicker {
     }
 
     fn schedule(&mut self, delay: Duration) {
-        (self.current_interval, self.due_at) = (delay, clock::instant() + delay);
+        self.current_interval = delay;
+        self.due_at = clock::instant() + delay;
         self.next.set(clock::timer(delay));
     }
 }

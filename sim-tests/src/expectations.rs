@@ -160,7 +160,8 @@ impl<'h> Checker<'h> {
 
     fn max_arrival_lateness(&mut self, max_ms: i64) {
         for (id, run) in self.account.runs.iter().filter(|(_, run)| !run.started.is_parent) {
-            let (name, arrival) = (self.account.describe(*id), self.account.arrival_lateness(run));
+            let name = self.account.describe(*id);
+            let arrival = self.account.arrival_lateness(run);
             // A run that is still waiting is as late as the history is long.
             let waited = run.end.is_none().then(|| self.history.end());
             let waited = waited.map(|end| (end, self.history.wall_ms(end) - run.started.due_at.as_millis()));
@@ -221,8 +222,11 @@ impl<'h> Checker<'h> {
         for task in self.account.tasks.values().filter(|task| task.created.owner != Owner::Clients) {
             self.checked += (task.runs.len() + task.skipped.len()) as u64;
             for range in task.skipped.iter().filter(|range| range.reason.kind() == Kind::Missed) {
-                let (name, count, reason) = (&task.created.name, range.count, range.reason);
-                let (first, last) = (range.first, range.last);
+                let name = &task.created.name;
+                let count = range.count;
+                let reason = range.reason;
+                let first = range.first;
+                let last = range.last;
                 let what =
                     format!("{count} occurrences of task {name:?} from {first} to {last} were missed ({reason:?})");
                 self.add_violation("no_missed", range.t, what);
@@ -238,7 +242,8 @@ impl<'h> Checker<'h> {
                 }
                 Event::FinalLedger { ledger } if !in_log => {
                     for entry in ledger.items.iter().filter(|entry| entry.kind == Kind::Missed) {
-                        let (task, count) = (ledger.task_id, entry.count);
+                        let task = ledger.task_id;
+                        let count = entry.count;
                         let what = format!(
                             "{count} occurrences of task {task} from {} to {} were missed",
                             entry.scheduled_at, entry.last

@@ -63,7 +63,9 @@ fn row(index: u64, fire: u64, state: RunState) -> Event {
 /// Builds the row of a run in its second attempt, whose first attempt ended with `result`.
 fn second_attempt(result: AttemptResult) -> Event {
     let Event::Run(mut row) = row(7, 5, RunState::Running) else { unreachable!("`row` returns a run row") };
-    let (token, node, ended_at) = (row.token, row.owner, row.due_at);
+    let token = row.token;
+    let node = row.owner;
+    let ended_at = row.due_at;
     row.last = Some(AttemptRecord {
         number: 1,
         token,

@@ -84,7 +84,8 @@ impl Verdict {
 
     /// Adds a task's name to each violation that has only the id of the task, or of one of its runs or occurrences.
     fn name_tasks(&mut self, history: &History) {
-        let (mut names, mut tasks) = (BTreeMap::new(), BTreeMap::new());
+        let mut names = BTreeMap::new();
+        let mut tasks = BTreeMap::new();
         for timed in &history.events {
             match &timed.event {
                 Event::Task(row) => _ = names.insert(row.task, &row.name),

@@ -113,7 +113,8 @@ impl Harness {
         let (_, effects) = self.run(vec![Command::Fire { lines: items }]);
         let outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::AttemptReady { run, .. } => {
-                let (result, status) = (Outcome::Succeeded, Some(200));
+                let result = Outcome::Succeeded;
+                let status = Some(200);
                 Some(OutcomeItem {
                     run: run.id,
                     token: run.token,

@@ -11,7 +11,8 @@ pub(crate) fn in_batches<K, T>(
     mut keys: impl Iterator<Item = StoreResult<K>>,
     mut read: impl FnMut(Vec<K>) -> StoreResult<Vec<T>>,
 ) -> impl Iterator<Item = StoreResult<T>> {
-    let (mut size, mut rows) = (FIRST_BATCH, Vec::new().into_iter());
+    let mut size = FIRST_BATCH;
+    let mut rows = Vec::new().into_iter();
     std::iter::from_fn(move || {
         while rows.len() == 0 {
             let batch = match keys.by_ref().take(size).collect::<StoreResult<Vec<K>>>() {

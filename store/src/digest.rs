@@ -20,7 +20,8 @@ impl fmt::Display for Digest {
 }
 
 pub(crate) fn compute(read: &dyn Read) -> StoreResult<Digest> {
-    let (mut digester, mut cursor) = (Digester::default(), Some(Vec::new()));
+    let mut digester = Digester::default();
+    let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
         let page = dump::read_page(read, &from)?.expect("a page's own cursor is valid");
         digester.add(&page);

@@ -51,7 +51,8 @@ impl DumpPage {
 pub(crate) fn read_page(read: &dyn Read, cursor: &[u8]) -> StoreResult<Option<DumpPage>> {
     let (&number, after) = cursor.split_first().unwrap_or((&0, &[]));
     let Some(&family) = FAMILIES.get(usize::from(number)) else { return Ok(None) };
-    let (mut page, mut bytes) = (DumpPage { family: family.name.to_owned(), ..DumpPage::default() }, 0);
+    let mut page = DumpPage { family: family.name.to_owned(), ..DumpPage::default() };
+    let mut bytes = 0;
     let lower = if after.is_empty() { Bound::Unbounded } else { Bound::Excluded(after) };
     for row in read.scan(family, lower, Bound::Unbounded, false) {
         let (key, value) = row?;

@@ -164,7 +164,8 @@ pub struct TaskTimer {
 impl TaskTimer {
     pub fn of(task: &TaskState, next: Next) -> Self {
         let paused = task.status == TaskStatus::Paused;
-        let (one_shot, period) = (task.one_shot, task.period);
+        let one_shot = task.one_shot;
+        let period = task.period;
         Self { version: task.version, next, one_shot, period, paused, grace: task.grace }
     }
 }

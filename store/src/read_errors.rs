@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn every_failed_read_is_reported() {
-        let (reporter, reported) = (ReadErrorReporter::default(), Arc::new(AtomicU32::new(0)));
+        let reporter = ReadErrorReporter::default();
+        let reported = Arc::new(AtomicU32::new(0));
         let read = ReportingRead { read: Arc::new(Broken), reporter: reporter.clone() };
         assert!(read.get(schema::TASKS, b"a").is_err(), "a read fails even without a listener");
         let count = reported.clone();

@@ -177,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_and_the_rest_of_the_log_equal_the_whole_log() {
-        let (mut m, mut behind) = (Machine::new(), Machine::blank());
+        let mut m = Machine::new();
+        let mut behind = Machine::blank();
         let id = m.create("a", recurring(), next(60));
         let run = m.fire(id, next(120)).unwrap();
         let snapshot = m.store.snapshot(0).unwrap();
@@ -192,7 +193,8 @@ mod tests {
         assert_eq!(behind.view().index(), m.index);
         assert_eq!(old.task(id).unwrap(), None, "an existing view keeps the old state");
 
-        (behind.index, behind.now) = (m.index, m.now);
+        behind.index = m.index;
+        behind.now = m.now;
         for machine in [&mut m, &mut behind] {
             assert!(machine.outcome(run, Outcome::Succeeded));
             assert!(machine.fire(id, next(180)).is_some());

@@ -93,7 +93,8 @@ impl View {
         let live_floor = RunId(database.live_floor.load(Ordering::Acquire));
         let read =
             Arc::new(ReportingRead { read: database.engine().snapshot(), reporter: database.read_errors.clone() });
-        let (database, cache) = (database.clone(), Mutex::default());
+        let database = database.clone();
+        let cache = Mutex::default();
         Self { inner: Arc::new(Inner { read, database, index, globals, live_floor, cache }) }
     }
 
@@ -184,7 +185,8 @@ impl View {
     pub fn all_specs(&self, after: Option<Version>, max: usize) -> StoreResult<SpecPage> {
         let after = after.map(|(id, version)| schema::version_key(id, version));
         let lower = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for row in self.read().scan(schema::SPECS, lower, Bound::Unbounded, false) {
             let (key, spec) = row?;
             let version = schema::parse_version_key(&key).ok_or_else(|| schema::bad_key(schema::SPECS, &key))?;
@@ -233,7 +235,8 @@ impl View {
         // Runs finish roughly in id order, so the keys below the first live run are all tombstones. A reader that has
         // skipped them raises the floor, so that later readers start after them.
         let from_start = after.is_none_or(|after| after < floor);
-        let (floor_key, after_key) = (schema::run_key(floor), after.map(schema::run_key));
+        let floor_key = schema::run_key(floor);
+        let after_key = after.map(schema::run_key);
         let lower = match &after_key {
             Some(after) if !from_start => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(floor_key.as_slice()),
@@ -462,7 +465,8 @@ impl View {
     }
 
     pub fn namespace(&self, name: &str) -> StoreResult<Option<Namespace>> {
-        let (partition, globals) = (self.partition(), &self.inner.globals);
+        let partition = self.partition();
+        let globals = &self.inner.globals;
         self.cached(
             |cache| &mut cache.namespaces,
             name.into(),

@@ -58,7 +58,8 @@ impl Filter {
             };
             names.iter().map(find).collect::<Result<Vec<_>, _>>()
         };
-        let (only_in, except_in) = (find("only_in", &rules.only_in)?, find("except_in", &rules.except_in)?);
+        let only_in = find("only_in", &rules.only_in)?;
+        let except_in = find("except_in", &rules.except_in)?;
         let day_zone = only_in.iter().chain(&except_in).find_map(|calendar| calendar.zone()).unwrap_or(&zone).clone();
         Ok(Self { only_in, except_in, shift: rules.shift, zone, day_zone })
     }
@@ -146,7 +147,8 @@ impl Filter {
 
     /// Returns how far moving may change the order of nearby occurrences, because a clock changes.
     fn margin(&self, day: Date, target: Date) -> Option<Millis> {
-        let ((start, end), (target_start, target_end)) = (self.span(day)?, self.span(target)?);
+        let (start, end) = self.span(day)?;
+        let (target_start, target_end) = self.span(target)?;
         let difference = |at: Timestamp| {
             at.to_jiff().map(|at| self.zone.to_offset(at).seconds() - self.day_zone.to_offset(at).seconds())
         };
@@ -164,7 +166,8 @@ impl Filter {
         after: Timestamp,
         own: &impl Nominal,
     ) -> Option<impl Iterator<Item = (Timestamp, Timestamp)>> {
-        let ((start, end), (target_start, _)) = (self.span(day)?, self.span(target)?);
+        let (start, end) = self.span(day)?;
+        let (target_start, _) = self.span(target)?;
         let from = if after < target_start { start } else { start.saturating_add(after.since(target_start)) };
         // A calendar in another zone may allow a part of the day. An occurrence in that part fires, and does not move.
         let next_excluded = move |mut after: Timestamp| -> Option<Timestamp> {
@@ -195,7 +198,8 @@ impl Filter {
     /// Moves an occurrence by whole days on the schedule's clock, so that it meets the schedule's own occurrence there.
     /// If that misses the day, it moves on the calendar's clock.
     fn moved(&self, at: Timestamp, target: Date, own: &impl Nominal) -> Option<Timestamp> {
-        let ((day, time), (start, end)) = (self.local(at)?, self.span(target)?);
+        let (day, time) = self.local(at)?;
+        let (start, end) = self.span(target)?;
         let moved = own.instant(own.local_time(at)?.checked_add(target.since(day).ok()?).ok()?)?;
         if (start..end).contains(&moved) { Some(moved) } else { self.instant(target, time) }
     }

@@ -129,7 +129,9 @@ impl Plan {
     /// Compiles schedules that belong to no task: unbounded, without jitter.
     pub fn of(schedules: &[Schedule], anchors: Anchors) -> Result<Self, Rejection> {
         let rules = compile_all(schedules, None, anchors)?;
-        let (start_at, end_at, jitter) = (Timestamp::MIN, AFTER_LAST, Millis(0));
+        let start_at = Timestamp::MIN;
+        let end_at = AFTER_LAST;
+        let jitter = Millis(0);
         let Anchors { version_at, since, .. } = anchors;
         Self { rules, calendars: None, version_at, since, start_at, end_at, jitter, old_offsets_until: Timestamp::MIN }
             .require_occurrence(schedules, anchors)
@@ -319,7 +321,8 @@ fn in_schedule(index: usize, rejection: Rejection) -> Rejection {
 }
 
 fn check_calendar_rules(base: &Schedule, rules: &CalendarRules) -> Result<(), Rejection> {
-    let (count, max) = (rules.names().count(), limits::SCHEDULE_CALENDARS);
+    let count = rules.names().count();
+    let max = limits::SCHEDULE_CALENDARS;
     if base.is_once() || base.calendars().is_some() {
         return Err(Rejection::new(Code::InvalidSchedule, "calendars apply only to every, cron and repeat"));
     }

@@ -118,7 +118,9 @@ fn period_until(start: &ZonedDateTime, end: &str) -> Result<(Span, i64), Rejecti
     if millis <= 0 {
         return Err(invalid(format!("the interval's end, {end}, is not after its start")));
     }
-    let (hours, minutes, seconds) = (millis / 3_600_000, millis / 60_000 % 60, millis / 1000 % 60);
+    let hours = millis / 3_600_000;
+    let minutes = millis / 60_000 % 60;
+    let seconds = millis / 1000 % 60;
     parse_period(&format!("PT{hours}H{minutes}M{seconds}.{:03}S", millis % 1000))
 }
 

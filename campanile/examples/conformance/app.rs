@@ -94,7 +94,9 @@ async fn act(app: &App, script: Script) -> Result<Value, Box<dyn Error>> {
     Ok(match script.r#do.as_str() {
         "sync" => {
             let mut options = SyncOptions::default();
-            (options.force, options.dry_run, options.move_runs) = (script.force, script.dry_run, script.r#move);
+            options.force = script.force;
+            options.dry_run = script.dry_run;
+            options.move_runs = script.r#move;
             options.removed = match script.removed.as_str() {
                 "pause" => Removed::Pause,
                 "prune" => Removed::Prune,

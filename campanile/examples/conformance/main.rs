@@ -130,10 +130,12 @@ fn worker(client: Client, queue: &str) -> campanile::client::Result<WorkerBuilde
 async fn handle_job(job: Job) -> Result<Value, JobError> {
     print_event("start", &job);
     let _end = PrintOnDrop { event: Some("end"), job: &job };
-    let (action, attempt): (Action, u32) = (job.payload()?, job.attempt());
+    let action: Action = job.payload()?;
+    let attempt: u32 = job.attempt();
     match action {
         Action::Echo => {
-            let (payload, traceparent): (Value, _) = (job.payload()?, job.traceparent());
+            let payload: Value = job.payload()?;
+            let traceparent = job.traceparent();
             return Ok(json!({"payload": payload, "task": job.task(), "attempt": attempt, "traceparent": traceparent}));
         }
         Action::Fail { times } if attempt <= times => return Err(JobError::new("asked to fail")),

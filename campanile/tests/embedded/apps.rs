@@ -120,7 +120,8 @@ async fn a_handler_that_blocks_the_runtime_keeps_its_lease() {
     let run = task.enqueue(&()).await.unwrap();
 
     // The node has had two leases' time to take the run away.
-    let (client, id) = (node.client(), run.id);
+    let client = node.client();
+    let id = run.id;
     let watcher = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let ended =

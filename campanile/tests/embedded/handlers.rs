@@ -54,7 +54,11 @@ async fn a_handler_releases_its_run_at_a_shutdown_unless_it_is_at_most_once() {
     let mut runs = Vec::new();
     for delivery in [Delivery::AtLeastOnce, Delivery::AtMostOnce] {
         runs.push(
-            trigger(&node.client(), "long", |spec| (spec.delivery, spec.retry.max_attempts) = (delivery, 1)).await,
+            trigger(&node.client(), "long", |spec| {
+                spec.delivery = delivery;
+                spec.retry.max_attempts = 1;
+            })
+            .await,
         );
         with_timeout(started.recv()).await;
     }

@@ -58,7 +58,8 @@ async fn concurrent_jobs_of_a_worker_write_to_their_own_logs() {
     let data = tempfile::tempdir().unwrap();
     let node = Node::builder().data(data.path()).start().await.unwrap();
     with_timeout(node.ready()).await.unwrap();
-    let (client, both) = (node.client(), Arc::new(Barrier::new(2)));
+    let client = node.client();
+    let both = Arc::new(Barrier::new(2));
     let spec = TaskSpec::new(Vec::new(), Target::Queue(QueueTarget::new("q")));
     client.put_task("job", &spec, Condition::None).await.unwrap();
     let work = move |job: Job| {
@@ -85,7 +86,8 @@ async fn concurrent_jobs_of_a_worker_write_to_their_own_logs() {
 async fn the_clock_stops_for_delayed_jobs() {
     let mut cluster = testing::cluster(1).await;
     cluster.handler("tick", |_, ()| async { Ok(()) });
-    let (client, spec) = (cluster.client(), TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("tick"))));
+    let client = cluster.client();
+    let spec = TaskSpec::new(Vec::new(), Target::Handler(HandlerTarget::new("tick")));
     client.put_task("tick", &spec, Condition::None).await.unwrap();
     let mut jobs = Vec::new();
     for minutes in [90, 30, 0] {

@@ -65,7 +65,8 @@ async fn outbox_schedules_each_committed_row_once() {
         database.execute("INSERT INTO outbox (id, name, task) VALUES (?1, ?2, ?3)", (id, name, task)).unwrap();
     }
     // Run the relay as a service would: in its own task, with its own connection.
-    let (mut relay_database, relay_client) = (open(), client.clone());
+    let mut relay_database = open();
+    let relay_client = client.clone();
     let relay = tokio::spawn(async move { outbox::relay(&mut relay_database, &relay_client).await });
     assert_eq!(relay.await.unwrap().unwrap(), 1);
     assert_eq!(with_timeout(reminders.recv()).await.as_deref(), Some("Ann"));
@@ -363,8 +364,8 @@ async fn run_waits_until_its_handler_is_registered() {
     let node = Node::builder().data(data.path()).start().await.unwrap();
     with_timeout(node.ready()).await.unwrap();
     let client = node.client();
-    let (no_deadline, with_deadline) =
-        (trigger_handler(&client, "late", None).await, trigger_handler(&client, "late", Some(Millis(300))).await);
+    let no_deadline = trigger_handler(&client, "late", None).await;
+    let with_deadline = trigger_handler(&client, "late", Some(Millis(300))).await;
     assert_eq!(final_state(&client, with_deadline).await, RunState::Missed);
     let why = client.why(no_deadline).await.unwrap();
     assert!(why.detail.starts_with("no node has a handler \"late\""), "{why:?}");

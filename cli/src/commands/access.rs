@@ -250,7 +250,8 @@ impl Audit {
         let Self { by, namespace, to, after, before, refused: refused_only, limit, export } = self;
         let [after, before] = [after, before].map(|at| at.map(|at| Clock::utc().past(at)));
         let query = AuditQuery { by, namespace, to, after, before, refused_only, ..AuditQuery::default() };
-        let (mut all, mut page_token) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut page_token = None;
         while export || all.len() < limit {
             let page_size = Some(if export { PAGE_SIZE } else { (limit - all.len()).min(PAGE_SIZE) });
             let AuditPage { items, next_page_token, note } =

@@ -167,7 +167,9 @@ async fn create(
 async fn download(client: &Client, dump: &Dump, location: &Location) -> Result<Manifest, Failure> {
     let failed = |error| Failure::failed(format!("no backup was written: {error}"));
     let mut writer = location.begin(dump, Owner::Manual).map_err(failed)?;
-    let (mut progress, mut rows, mut cursor) = (Progress::default(), 0, Some(Vec::new()));
+    let mut progress = Progress::default();
+    let mut rows = 0;
+    let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
         let page = client.read_dump(&dump.id, &URL_SAFE_NO_PAD.encode(from)).await?;
         let page: DumpPage = codec::decode(&page).map_err(|error| failed(error.to_string()))?;

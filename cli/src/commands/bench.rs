@@ -90,7 +90,8 @@ impl Bench {
     fn ramp(&self, bound: Millis, connection: &Connection, output: &mut Output) -> Result<Report, Failure> {
         let options = RampOptions { bound: bound.to_std(), step: Duration::from_secs(if self.quick { 1 } else { 5 }) };
         block_on(async {
-            let (client, interrupted) = (connection.client()?, Box::pin(stop_or_hangup_signal()?));
+            let client = connection.client()?;
+            let interrupted = Box::pin(stop_or_hangup_signal()?);
             ramp::run(&client, options, interrupted, &mut |note| output.note(note)).await.map_err(to_failure)
         })
     }

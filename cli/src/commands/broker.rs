@@ -105,9 +105,11 @@ impl Put {
         (tls.ca, tls.certificate, tls.key) =
             (read(self.broker_ca)?, read(self.node_certificate)?, reference(self.key_secret));
         spec.tls = Some(tls).filter(|tls| *tls != BrokerTls::default());
-        (spec.username, spec.password, spec.token) =
-            (self.username, reference(self.password_secret), reference(self.token_secret));
-        (spec.sasl, spec.secrets_from) = (self.sasl, self.secrets_from);
+        spec.username = self.username;
+        spec.password = reference(self.password_secret);
+        spec.token = reference(self.token_secret);
+        spec.sasl = self.sasl;
+        spec.secrets_from = self.secrets_from;
         spec.labels.extend(self.label);
         Ok(spec)
     }

@@ -83,7 +83,8 @@ impl Cluster {
 
 /// Adds a node, and retries for up to [`ADD_RETRY_TIMEOUT`] while the cluster cannot reach it.
 async fn add(client: &Client, node: &AddNode, output: &mut Output) -> campanile_client::Result<ClusterView> {
-    let (started, mut is_reported) = (Instant::now(), false);
+    let started = Instant::now();
+    let mut is_reported = false;
     loop {
         match client.add_node(node).await {
             Err(error) if is_unreachable(&error) && started.elapsed() < ADD_RETRY_TIMEOUT => {

@@ -446,7 +446,8 @@ pub fn diff_specs(before: &TaskSpec, after: &TaskSpec) -> Vec<String> {
     let fields = |spec: &TaskSpec| {
         // The payload is compared as its text.
         let payload = spec.payload.iter().map(|payload| ("payload".to_owned(), payload.as_str().to_owned()));
-        let (mut fields, rest) = (payload.collect(), TaskSpec { payload: None, ..spec.clone() });
+        let mut fields = payload.collect();
+        let rest = TaskSpec { payload: None, ..spec.clone() };
         let mut json = serde_json::to_value(rest).unwrap_or_default();
         if is_count_changed {
             json["schedules"] = serde_json::Value::Null;

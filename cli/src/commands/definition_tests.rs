@@ -164,7 +164,8 @@ fn replacing_one_field_keeps_the_others() {
     let current = definition(&current).new_spec().unwrap();
     let change = ["--cron", "0 10 * * *", "--every", "1h", "--header", "X-B: 2", "--label", "b=2"];
     let changed = definition(&change).update("a", current.clone()).unwrap();
-    let (cron, zone) = ("0 10 * * *".to_owned(), "Europe/Paris".to_owned());
+    let cron = "0 10 * * *".to_owned();
+    let zone = "Europe/Paris".to_owned();
     let cron = Schedule::Cron { expression: cron, time_zone: zone, dst: Dst::Skip };
     assert_eq!(changed.schedules, [cron, Schedule::Every(Millis::from_secs(3600))]);
     assert_eq!(changed.labels.len(), 2);
@@ -402,7 +403,8 @@ fn time_zone_in_the_expression_wins() {
     assert_eq!(zone(&berlin), "Europe/Berlin");
     // Earlier builds stored the definition in this form.
     let mut paris = berlin;
-    let (expression, time_zone) = ("CRON_TZ=Europe/Paris 0 9 * * *".into(), "UTC".into());
+    let expression = "CRON_TZ=Europe/Paris 0 9 * * *".into();
+    let time_zone = "UTC".into();
     paris.schedules = vec![Schedule::Cron { expression, time_zone, dst: Dst::default() }];
     assert_eq!(zone(&definition(&["--cron", "0 10 * * *"]).update("a", paris).unwrap()), "Europe/Paris");
 }
@@ -503,7 +505,8 @@ fn only_fields_from_the_file_get_a_position() {
 fn diff_hides_the_secrets_of_steps() {
     let text = "target: {workflow: {steps: {a.b: {target: {http: {url: 'http://a/', headers: {Authorization: x}}}}}}}";
     let [before, after] = [text, &text.replace(": x", ": y")].map(|text| file_definition("a.yaml", text, &[]));
-    let (before, after) = (before.0.new_spec().unwrap(), after.0.new_spec().unwrap());
+    let before = before.0.new_spec().unwrap();
+    let after = after.0.new_spec().unwrap();
     let expected = r#"target.workflow.steps["a.b"].target.http.headers.Authorization: (a secret) -> (a secret)"#;
     assert_eq!(diff_specs(&before, &after), [expected]);
     let once = definition(&["--max-attempts", "1"]).update("a", before).unwrap();

@@ -92,11 +92,13 @@ impl Event {
                 let (mut events, next) = filter.latest(client).await?;
                 events.reverse();
                 let mut query = filter.query();
-                (query.from, query.wait) = (Some(next), Some(limits::CLAIM_WAIT));
+                query.from = Some(next);
+                query.wait = Some(limits::CLAIM_WAIT);
                 loop {
                     events.iter().try_for_each(|event| output.line(event, |event| columns(event).join("  ")))?;
                     let page = client.list_cloud_events(&query).await?;
-                    (events, query.from) = (page.items, Some(page.next));
+                    events = page.items;
+                    query.from = Some(page.next);
                 }
             }
         }
@@ -104,21 +106,26 @@ impl Event {
 }
 
 fn columns(event: &CloudEvent) -> Vec<String> {
-    let (accepted_at, data) =
-        (event.attribute(EVENT_ACCEPTED_AT), event.data.as_ref().map(|data| excerpt(data.as_str())));
+    let accepted_at = event.attribute(EVENT_ACCEPTED_AT);
+    let data = event.data.as_ref().map(|data| excerpt(data.as_str()));
     vec![or_dash(accepted_at), event.kind.clone(), excerpt(&event.source), excerpt(&event.id), or_dash(data)]
 }
 
 impl Filter {
     fn query(&self) -> CloudEventQuery {
         let mut query = CloudEventQuery::default();
-        (query.kind, query.source, query.limit) = (self.kind.clone(), self.source.clone(), Some(limits::PAGE_ITEMS));
+        query.kind = self.kind.clone();
+        query.source = self.source.clone();
+        query.limit = Some(limits::PAGE_ITEMS);
         query
     }
 
     /// Returns the latest events, newest first, and the number of the next one.
     async fn latest(&self, client: &Client) -> Result<(Vec<CloudEvent>, u64), Failure> {
-        let (mut query, mut events, mut next, limit) = (self.query(), Vec::new(), None, usize::from(self.limit));
+        let mut query = self.query();
+        let mut events = Vec::new();
+        let mut next = None;
+        let limit = usize::from(self.limit);
         query.limit = Some(limit.max(1));
         loop {
             let page = client.list_cloud_events(&query).await?;
@@ -160,8 +167,10 @@ fn describe(result: &EventResult) -> String {
 
 /// Sends a file's events in batches. The cluster judges each, so that a bad one is refused alone.
 async fn send_file(client: &Client, file: &str, output: &mut Output) -> Result<(), Failure> {
-    let (events, mut results) = (read_events(file)?, Vec::new());
-    let (mut rest, mut sent) = (&events[..], Ok(()));
+    let events = read_events(file)?;
+    let mut results = Vec::new();
+    let mut rest = &events[..];
+    let mut sent = Ok(());
     while !rest.is_empty() && sent.is_ok() {
         let sizes = rest.iter().scan(0, |bytes, event| {
             *bytes += event.len() + 1;

@@ -251,7 +251,8 @@ mod tests {
     #[test]
     fn every_example_parses() {
         let root = Cli::command();
-        let (mut commands, mut blocks) = (vec![("campanile".to_owned(), &root)], 0);
+        let mut commands = vec![("campanile".to_owned(), &root)];
+        let mut blocks = 0;
         while let Some((path, command)) = commands.pop() {
             commands.extend(command.get_subcommands().map(|sub| (format!("{path} {}", sub.get_name()), sub)));
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();

@@ -32,7 +32,9 @@ impl Forecast {
             return Err(Failure::usage("the forecast must end in the future"));
         }
         let mut query = ForecastQuery::default();
-        (query.within, query.labels, query.limit) = (Some(until.since(clock.now)), self.label, Some(self.limit));
+        query.within = Some(until.since(clock.now));
+        query.labels = self.label;
+        query.limit = Some(self.limit);
         let forecast = client.forecast(&query).await?;
         let is_text = !output.is_json();
         let tasks = forecast.items.iter().filter(|_| is_text).map(|item| item.task.as_str());

@@ -137,7 +137,8 @@ impl Drawing {
     fn dot(&self) -> Vec<String> {
         let node = |(position, node): (usize, &Node)| {
             let fill = node.state.map(|state| format!(", style=filled, fillcolor=\"{}\"", colour(state)));
-            let (name, summary) = (dot_text(&node.step), dot_text(&node.summary));
+            let name = dot_text(&node.step);
+            let summary = dot_text(&node.summary);
             format!("  s{position} [label=\"{name}\\n{summary}\"{}];", fill.unwrap_or_default())
         };
         let mut lines = vec!["digraph workflow {".to_owned(), "  node [shape=box];".to_owned()];
@@ -206,7 +207,8 @@ fn colour(state: StepState) -> &'static str {
 
 /// Escapes every character that Mermaid could take for syntax, HTML or Markdown.
 fn mermaid_text(text: &str) -> String {
-    let (mut escaped, mut is_in_word) = (String::new(), false);
+    let mut escaped = String::new();
+    let mut is_in_word = false;
     for c in sanitize(text, false).chars() {
         // An underscore inside a word cannot start emphasis.
         if c.is_alphanumeric() || " .,-/".contains(c) || (c == '_' && is_in_word) {
@@ -283,7 +285,9 @@ z  (task t)
     fn tree_of_many_diamonds_in_a_row_stays_narrow() {
         let mut workflow = Workflow::default().step("j0", step(&[]));
         for level in 0..3333 {
-            let (top, left, right) = (format!("j{level}"), format!("l{level}"), format!("r{level}"));
+            let top = format!("j{level}");
+            let left = format!("l{level}");
+            let right = format!("r{level}");
             workflow = workflow.step(&left, step(&[&top])).step(&right, step(&[&top]));
             workflow = workflow.step(format!("j{}", level + 1), step(&[&left, &right]));
         }
@@ -295,7 +299,8 @@ z  (task t)
 
     #[test]
     fn mermaid_and_dot_have_every_edge() {
-        let (mermaid, dot) = (diamond().render(Format::Mermaid), diamond().render(Format::Dot));
+        let mermaid = diamond().render(Format::Mermaid);
+        let dot = diamond().render(Format::Dot);
         assert!(mermaid.starts_with("flowchart TD\n  s0[\"d<br/>task t\"]\n"), "{mermaid}");
         assert!(mermaid.ends_with("  end\n  s1 --> s2\n  s1 --> s3\n  s2 --> s0\n  s3 --> s0\n"), "{mermaid}");
         assert!(dot.ends_with("  }\n  s1 -> s2;\n  s1 -> s3;\n  s2 -> s0;\n  s3 -> s0;\n}\n"), "{dot}");

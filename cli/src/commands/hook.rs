@@ -72,9 +72,11 @@ impl Put {
         spec.id_header = self.id_header;
         spec.hmac = self.signature_header.map(|header| {
             let mut hmac = HookHmac::default();
-            (hmac.header, hmac.prefix, hmac.algorithm) =
-                (header, self.signature_prefix, self.algorithm.unwrap_or_default());
-            (hmac.timestamp_header, hmac.signed) = (self.timestamp_header, self.signed);
+            hmac.header = header;
+            hmac.prefix = self.signature_prefix;
+            hmac.algorithm = self.algorithm.unwrap_or_default();
+            hmac.timestamp_header = self.timestamp_header;
+            hmac.signed = self.signed;
             hmac
         });
         spec.labels.extend(self.label);
@@ -101,7 +103,8 @@ impl Hook {
         };
         match self {
             Self::Put(put) => {
-                let (name, spec) = (put.name.clone(), put.spec());
+                let name = put.name.clone();
+                let spec = put.spec();
                 output.written("hook", &client.put_hook(&name, &spec).await?)?;
                 output.flush()?;
                 output.note(&format!("the sender posts to {}", path(&name)));

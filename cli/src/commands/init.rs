@@ -85,8 +85,11 @@ impl Init {
         let members = members(&cluster.0);
         let join = must_join(&directory, &members)?;
         let ca = Authority::load_or_create(&directory)?;
-        let (tokens, secrets) = (load_or_create_tokens(&directory)?, load_or_create_secret_keys(&directory)?);
-        let (mut created, mut renewed, mut stale) = (Vec::new(), Vec::new(), Vec::new());
+        let tokens = load_or_create_tokens(&directory)?;
+        let secrets = load_or_create_secret_keys(&directory)?;
+        let mut created = Vec::new();
+        let mut renewed = Vec::new();
+        let mut stale = Vec::new();
         for (id, peer) in &cluster.0 {
             let node_dir = directory.join(format!("node-{id}"));
             let cert = node_dir.join("node.pem");
@@ -237,7 +240,8 @@ fn endpoint(listen: &str, peer: &str) -> String {
 
 /// Returns the content of `tokens.toml`. Creates that file and the admin token if they are missing.
 fn load_or_create_tokens(directory: &Path) -> Result<String, Failure> {
-    let (secret_path, path) = (directory.join("admin.token"), directory.join("tokens.toml"));
+    let secret_path = directory.join("admin.token");
+    let path = directory.join("tokens.toml");
     if let Ok(existing) = read_text(&path) {
         return Ok(existing);
     }
@@ -357,7 +361,8 @@ struct Authority {
 
 impl Authority {
     fn load_or_create(directory: &Path) -> Result<Self, Failure> {
-        let (cert, key) = (directory.join("ca.pem"), directory.join("ca.key"));
+        let cert = directory.join("ca.pem");
+        let key = directory.join("ca.key");
         let params = Self::params()?;
         if let Ok(pem) = read_text(&cert) {
             let key_pem = read_text(&key).map_err(|error| {

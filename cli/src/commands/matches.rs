@@ -64,7 +64,8 @@ pub struct Cancel {
 
 /// Returns the first `limit` of a task's matches, and whether it may have more.
 async fn read(client: &Client, task: &str, limit: usize) -> Result<(Vec<MatchView>, bool), Failure> {
-    let (mut matches, mut token) = (Vec::new(), None);
+    let mut matches = Vec::new();
+    let mut token = None;
     loop {
         let page = client.list_matches(task, token.as_deref()).await?;
         matches.extend(page.items);
@@ -104,7 +105,8 @@ pub async fn settle(
             Err(error) if total.done == 0 => return Err(error.into()),
             Err(error) => break Err(error),
         };
-        (total.done, total.next_page_token) = (total.done + settled.done, settled.next_page_token);
+        total.done = total.done + settled.done;
+        total.next_page_token = settled.next_page_token;
         settled.left.into_iter().for_each(|(why, count)| *total.left.entry(why).or_default() += count);
         if total.next_page_token.is_none() {
             break Ok(());
@@ -170,7 +172,8 @@ impl Pending {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let (matches, has_more) = read(client, &self.task, self.limit).await?;
         let row = |found: &MatchView| {
-            let (event, accepted_at) = (&found.event, found.accepted_at.to_string());
+            let event = &found.event;
+            let accepted_at = found.accepted_at.to_string();
             vec![
                 json_name(found.state),
                 accepted_at,
@@ -195,8 +198,10 @@ impl Replay {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let page = async |token| {
             let mut selection = MatchSelection::default();
-            (selection.id, selection.reason) = (self.id.clone(), self.because);
-            (selection.force, selection.page_token) = (self.force, token);
+            selection.id = self.id.clone();
+            selection.reason = self.because;
+            selection.force = self.force;
+            selection.page_token = token;
             client.replay_matches(&self.task, &selection).await
         };
         settle(output, ("replayed", "event"), page).await
@@ -207,7 +212,9 @@ impl Cancel {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let page = async |token| {
             let mut selection = MatchSelection::default();
-            (selection.id, selection.state, selection.page_token) = (self.id.clone(), self.state, token);
+            selection.id = self.id.clone();
+            selection.state = self.state;
+            selection.page_token = token;
             client.cancel_matches(&self.task, &selection).await
         };
         settle(output, ("cancelled", "event"), page).await

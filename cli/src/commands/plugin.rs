@@ -165,7 +165,9 @@ fn parse<T: DeserializeOwned>(field: &str, value: Text<'_>) -> Result<T, Rejecti
 }
 
 fn read_module(path: &Path) -> Result<Vec<u8>, Rejection> {
-    let (mut bytes, max, name) = (Vec::new(), limits::PLUGIN_BYTES, path.display());
+    let mut bytes = Vec::new();
+    let max = limits::PLUGIN_BYTES;
+    let name = path.display();
     let rejection = match std::fs::File::open(path).and_then(|file| file.take(max as u64 + 1).read_to_end(&mut bytes)) {
         Ok(length) if length <= max => return Ok(bytes),
         Ok(_) => Rejection::new(Code::LimitExceeded, format!("{name} is larger than {max} bytes")),

@@ -59,7 +59,10 @@ pub struct Settle {
 impl Settle {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<RunView, Failure> {
         let mut request = SettleRequest::new(self.made);
-        (request.step, request.item, request.undo, request.work_id) = (self.step, self.item, self.undo, self.work_id);
+        request.step = self.step;
+        request.item = self.item;
+        request.undo = self.undo;
+        request.work_id = self.work_id;
         request.output = self.result.as_deref().map(parse_payload).transpose()?;
         let run = client.settle_run(self.id, &request).await?;
         run.warnings.iter().for_each(|warning| output.note(&format!("warning: {}", warning.message)));

@@ -65,7 +65,8 @@ pub struct Seek {
 
 fn place(text: &str) -> Result<SourceSeek, String> {
     let mut seek = SourceSeek::default();
-    (seek.to, seek.next) = (serde_json::from_value(text.into()).ok(), text.parse().ok());
+    seek.to = serde_json::from_value(text.into()).ok();
+    seek.next = text.parse().ok();
     if seek.to.is_none() && seek.next.is_none() {
         seek.time =
             Some(text.parse().map_err(|_| "write earliest, latest, a number, or a time such as 2026-12-01T09:00:00Z")?);
@@ -142,7 +143,8 @@ impl Source {
             Self::Replay(Selection { name, id }) | Self::Purge(Selection { name, id }) => {
                 let page = async |token| {
                     let mut selection = MessageSelection::default();
-                    (selection.id, selection.page_token) = (id.clone(), token);
+                    selection.id = id.clone();
+                    selection.page_token = token;
                     match is_replay {
                         true => client.replay_rejected(&name, &selection).await,
                         false => client.purge_rejected(&name, &selection).await,

@@ -92,7 +92,9 @@ pub fn duration(step: &StepView, now: Timestamp) -> Option<String> {
 }
 
 pub fn format_duration(Millis(millis): Millis) -> String {
-    let (seconds, minutes, hours) = (millis / 1000, millis / 60_000, millis / 3_600_000);
+    let seconds = millis / 1000;
+    let minutes = millis / 60_000;
+    let hours = millis / 3_600_000;
     match seconds {
         0 => format!("{millis}ms"),
         1..60 => format!("{seconds}.{}s", millis % 1000 / 100),
@@ -154,7 +156,8 @@ struct StepWhy {
 /// Explains what a step waits for, and what its run waits for.
 pub async fn explain(client: &Client, id: RunId, name: &str, output: &mut Output) -> Result<(), Failure> {
     let mut query = StepQuery::default();
-    (query.step, query.limit) = (Some(name.to_owned()), Some(1));
+    query.step = Some(name.to_owned());
+    query.limit = Some(1);
     let mut step = client.list_steps(id, &query).await?.items.pop().filter(|step| step.item.is_none());
     let mut item = None;
     if step.is_none() {

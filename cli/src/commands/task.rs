@@ -314,7 +314,9 @@ async fn create(
     if tasks.is_empty() {
         output.note("nothing to create: the list is empty");
     }
-    let (mut written, mut rejected, mut failed) = (Vec::new(), Vec::new(), None);
+    let mut written = Vec::new();
+    let mut rejected = Vec::new();
+    let mut failed = None;
     for (number, batch) in batch::split(&tasks).into_iter().enumerate() {
         let results = match batch::create(client, batch, &format!("{key}-{number}")).await {
             Ok(results) => results,

@@ -192,7 +192,8 @@ struct ValidTask {
 
 /// Prints the valid tasks of all files. The error names the first problem of each other task.
 fn validate(files: &[String], output: &mut Output) -> Result<(), Failure> {
-    let (mut valid, mut errors) = (Vec::new(), Vec::new());
+    let mut valid = Vec::new();
+    let mut errors = Vec::new();
     for file in files {
         let tasks = read_tasks(file).unwrap_or_else(|failure| {
             errors.push(failure);

@@ -193,7 +193,8 @@ async fn timeout_ends_any_program() {
 async fn program_with_an_expired_lease_is_not_started() {
     let folder = tempfile::tempdir().unwrap();
     let begun = folder.path().join("begun");
-    let (commands, line) = (commands(), format!("echo >{}", begun.display()));
+    let commands = commands();
+    let line = format!("echo >{}", begun.display());
     // Repeat, because a program that is started and killed at once only sometimes has an effect.
     for _ in 0..40 {
         let (mut late, _) = start(&commands, program(shell(&line), 1014, LONG), Duration::ZERO);
@@ -608,10 +609,12 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     tokio::time::timeout(MINUTE, api_node.ready()).await.unwrap().unwrap();
 
     let api = api_node.api_address().unwrap().to_string();
-    let (client, go) = (Client::new(vec![api.clone()]).unwrap(), folder.path().join("go"));
+    let client = Client::new(vec![api.clone()]).unwrap();
+    let go = folder.path().join("go");
     let line = format!("echo first; until test -e {}; do sleep 0.05; done; echo last", go.display());
     client.put_task("long", &TaskSpec::new(Vec::new(), Target::Exec(shell(&line))), Condition::None).await.unwrap();
-    let (run, began) = (client.trigger_task("long", None).await.unwrap().run, Instant::now());
+    let run = client.trigger_task("long", None).await.unwrap().run;
+    let began = Instant::now();
     let log = loop {
         match client.run_logs(run, 0, Millis::from_secs(20)).await {
             Ok(log) if !log.items.is_empty() => break log,
@@ -623,7 +626,8 @@ async fn output_of_a_node_without_api_is_served_by_another() {
     assert_eq!((log.node, log.ended, log.items[0].text.as_str()), (NodeId(1), false, "first\n"));
     let path = format!("/v1/namespaces/default/runs/{run}/logs");
     let following = tokio::task::spawn_blocking(move || {
-        let (mut stream, mut events) = (BufReader::new(open_events(&api, &path, "")), String::new());
+        let mut stream = BufReader::new(open_events(&api, &path, ""));
+        let mut events = String::new();
         stream.get_ref().set_read_timeout(Some(MINUTE)).unwrap();
         // The command continues only after its first line has arrived, so the stream must follow live output.
         while !events.contains("first") {
@@ -685,7 +689,8 @@ async fn command_waits_for_the_only_node_that_allows_it() {
         TaskSpec { retry: Retry { max_attempts: 1, ..Retry::default() }, ..TaskSpec::new(Vec::new(), target) }
     };
     client.put_task("nap", &runs_once(&nap), Condition::None).await.unwrap();
-    let (mut runs, mut waits) = (Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut waits = Vec::new();
     for _ in 0..3 {
         runs.push(client.trigger_task("nap", None).await.unwrap().run);
     }
@@ -710,7 +715,8 @@ async fn a_broadcast_does_not_wait_for_a_node_that_was_killed() {
     let mut cluster = ProcessCluster::start(options).await.unwrap();
     let client = cluster.client().unwrap();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
-    let (broadcast, success_ratio) = (Some(Broadcast::default()), Some(Ratio(600)));
+    let broadcast = Some(Broadcast::default());
+    let success_ratio = Some(Ratio(600));
     let all = TaskSpec { broadcast, success_ratio, ..TaskSpec::new(Vec::new(), target) };
     client.put_task("all", &all, Condition::None).await.unwrap();
     for all_nodes_up in [true, false] {

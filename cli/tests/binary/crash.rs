@@ -224,11 +224,14 @@ async fn full_outage_follows_each_catch_up_policy() {
     sleep_until(end_at).await;
     let verdict = fixture.settle().await;
     let ledger = |name: &str| {
-        let (client, id) = (fixture.client.clone(), ids[name]);
+        let client = fixture.client.clone();
+        let id = ids[name];
         async move { client.ledger(&id.to_string(), &LedgerQuery::default()).await.unwrap().tally }
     };
-    let (all, once, skip, short) =
-        (ledger("all").await, ledger("once").await, ledger("skip").await, ledger("short").await);
+    let all = ledger("all").await;
+    let once = ledger("once").await;
+    let skip = ledger("skip").await;
+    let short = ledger("short").await;
     for tally in [&all, &once, &skip, &short] {
         assert_eq!(tally.total(), 18, "{tally:?}");
     }
@@ -324,7 +327,8 @@ async fn data_of_another_cluster_or_node_is_refused() {
     let _machine = MACHINE.lock().await;
     let mut cluster_a = Fixture::start().await;
     let mut cluster_b = Fixture::start().await;
-    let (id, other) = (NodeId(2), NodeId(3));
+    let id = NodeId(2);
+    let other = NodeId(3);
     cluster_a.cluster.kill9(id).unwrap();
     cluster_b.cluster.kill9(id).unwrap();
     cluster_b.cluster.kill9(other).unwrap();

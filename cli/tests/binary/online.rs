@@ -236,8 +236,8 @@ fn namespace_update_keeps_other_settings() {
         json!({"name": "a", "state": "active", "tasks": 0, "live_runs": 0, "idempotency_keys": 0, "quota": quota,
             "networks": networks})
     };
-    let (quota, networks) =
-        (json!({"tasks": 5, "live_runs": 9}), json!({"allow": ["10.1.0.0/16"], "deny": ["10.0.0.0/8"]}));
+    let quota = json!({"tasks": 5, "live_runs": 9});
+    let networks = json!({"allow": ["10.1.0.0/16"], "deny": ["10.0.0.0/8"]});
     let proxied = json!({"allow": ["10.1.0.0/16"], "deny": ["10.0.0.0/8"], "proxy": "http://p:1"});
     for (args, put) in [
         (&["quota", "a"][..], None),
@@ -610,7 +610,9 @@ fn import_keeps_command_fields_that_a_crontab_lacks() {
     ]);
     api.succeeds(&["import", "crontab", "--tz=UTC", "--source", "crontab", "--exec", file.to_str().unwrap()]);
     let mut expected = existing;
-    (expected["argv"], expected["env"], expected["cwd"]) = (json!(["new"]), json!({"HOME": "/srv"}), json!("/srv"));
+    expected["argv"] = json!(["new"]);
+    expected["env"] = json!({"HOME": "/srv"});
+    expected["cwd"] = json!("/srv");
     assert_eq!(api.requests()[2].body["target"]["exec"], expected);
 }
 
@@ -751,9 +753,11 @@ fn task_ledger_and_cluster_are_printed_as_text() {
             "scheduled_at": "2026-01-01T00:00:00Z", "last": "2026-01-01T00:05:00Z", "count": 6}]
     });
     let mut leaderless = cluster.clone();
-    (leaderless["leader"], leaderless["leaderless_since"]) = (json!(null), json!("2026-01-01T00:00:00.000Z"));
+    leaderless["leader"] = json!(null);
+    leaderless["leaderless_since"] = json!("2026-01-01T00:00:00.000Z");
     for (node, answers) in [(0, true), (1, false)] {
-        (leaderless["nodes"][node]["up"], leaderless["nodes"][node]["answers"]) = (json!(false), json!(answers));
+        leaderless["nodes"][node]["up"] = json!(false);
+        leaderless["nodes"][node]["answers"] = json!(answers);
     }
     let api = MockApi::start(vec![
         (200, task_view("a", 1)),

@@ -272,7 +272,8 @@ fn every_command_is_covered() {
 async fn reference_lists_the_permissions_of_each_command() {
     let options = ClusterOptions { nodes: 1, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
-    let (admin, url) = (cluster.client().unwrap(), cluster.urls().remove(0));
+    let admin = cluster.client().unwrap();
+    let url = cluster.urls().remove(0);
     admin.put_role(ROLE, &RoleBody::new(Vec::new())).await.unwrap();
     let grant = |role: &str| Grant { role: role.into(), ..Grant::default() };
     // The grant on an unused queue gives the caller some access to namespaces. Without any, the error would not name
@@ -292,7 +293,8 @@ async fn reference_lists_the_permissions_of_each_command() {
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (begin, end) = ("<!-- commands -->\n", "\n<!-- end of commands -->");
+    let begin = "<!-- commands -->\n";
+    let end = "\n<!-- end of commands -->";
     let (before, rest) = page.split_once(begin).expect("the page has the table's start marker");
     let (_, after) = rest.split_once(end).expect("the page has the table's end marker");
     let expected = format!("{before}{begin}{}{end}{after}", table(&required));

@@ -78,9 +78,12 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
         ..ClusterOptions::new(CAMPANILE)
     };
     let mut cluster = ProcessCluster::start(options).await.unwrap();
-    let (keys, urls) = (cluster.keys_dir().unwrap(), cluster.urls());
-    let (ca, admin) = (keys.join("ca.pem"), std::fs::read_to_string(keys.join("admin.token")).unwrap());
-    let (ca, all) = (ca.to_str().unwrap(), urls.join(","));
+    let keys = cluster.keys_dir().unwrap();
+    let urls = cluster.urls();
+    let ca = keys.join("ca.pem");
+    let admin = std::fs::read_to_string(keys.join("admin.token")).unwrap();
+    let ca = ca.to_str().unwrap();
+    let all = urls.join(",");
     let endpoint = ("CAMPANILE_ENDPOINT", all.as_str());
     let without_ca = call(&[endpoint], &["whoami"]);
     assert_eq!(without_ca.status.code(), Some(3), "public CAs do not verify these nodes: {}", output_text(&without_ca));
@@ -124,7 +127,8 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     let node_dir = keys.join("node-3");
     let init = |directory: &Path| {
         let node = cluster.node(third);
-        let (peer, api) = (format!("3={}", node.peer), format!("3={}", node.api));
+        let peer = format!("3={}", node.peer);
+        let api = format!("3={}", node.api);
         let created = call(&[], &["init", directory.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
         assert!(created.status.success(), "{}", output_text(&created));
     };
@@ -152,7 +156,8 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
     assert!(found.contains("TLS trust failed between this node and node 3"), "{found}");
     std::fs::remove_dir_all(&node_dir).unwrap();
     let node = cluster.node(third);
-    let (peer, api) = (format!("3={}", node.peer), format!("3={}", node.api));
+    let peer = format!("3={}", node.peer);
+    let api = format!("3={}", node.api);
     let created = call(&[], &["init", keys.to_str().unwrap(), "--cluster", &peer, "--listen", &api]);
     assert!(output_text(&created).contains("node-3"), "{}", output_text(&created));
     cluster.wait_ready(third, TIMEOUT).await.expect("the node reloads its certificate");
@@ -166,7 +171,8 @@ async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     let serve_args = serve_args.map(str::to_owned).into();
     let options = ClusterOptions { serve_args, secure: true, ..ClusterOptions::new(CAMPANILE) };
     let cluster = ProcessCluster::start(options).await.unwrap();
-    let (keys, urls) = (cluster.keys_dir().unwrap(), cluster.urls());
+    let keys = cluster.keys_dir().unwrap();
+    let urls = cluster.urls();
     let [ca, token] = ["ca.pem", "admin.token"].map(|file| keys.join(file));
     let [ca_text, admin] = [&ca, &token].map(|file| std::fs::read_to_string(file).unwrap());
     let endpoint = urls.join(",");
@@ -265,20 +271,24 @@ async fn ca_can_be_rotated_without_downtime() {
     let addresses = |address_of: fn(&campanile_bench::cluster::NodeProcess) -> &String| {
         nodes.map(|id| format!("{id}={}", address_of(cluster.node(id)))).join(",")
     };
-    let (peers, apis) = (addresses(|node| &node.peer), addresses(|node| &node.api));
+    let peers = addresses(|node| &node.peer);
+    let apis = addresses(|node| &node.api);
     let new = tempfile::tempdir().unwrap();
     let created = call(&[], &["init", new.path().to_str().unwrap(), "--cluster", &peers, "--listen", &apis]);
     assert!(created.status.success(), "{}", output_text(&created));
     let read = |path: std::path::PathBuf| std::fs::read(path).unwrap();
-    let (old_ca, new_ca) = (read(keys.join("ca.pem")), read(new.path().join("ca.pem")));
+    let old_ca = read(keys.join("ca.pem"));
+    let new_ca = read(new.path().join("ca.pem"));
     let both = [&old_ca[..], &new_ca[..]].concat();
 
     // From here on, clients trust both CAs, as the nodes do.
-    let (ca, token) = (String::from_utf8(both.clone()).unwrap(), read(keys.join("admin.token")));
+    let ca = String::from_utf8(both.clone()).unwrap();
+    let token = read(keys.join("admin.token"));
     let token = String::from_utf8(token).unwrap();
     let client_of =
         |urls: Vec<String>| Client::builder(urls).ca(ca.clone()).token(token.trim()).unwrap().build().unwrap();
-    let (all, each) = (client_of(cluster.urls()), cluster.urls().into_iter().map(|url| client_of(vec![url])));
+    let all = client_of(cluster.urls());
+    let each = cluster.urls().into_iter().map(|url| client_of(vec![url]));
     let each: Vec<Client> = each.collect();
     let is_working = async |step: &str| {
         let works = async {
@@ -300,7 +310,8 @@ async fn ca_can_be_rotated_without_downtime() {
     }
     for node in nodes {
         let own = new.path().join(format!("node-{node}"));
-        let (key, certificate) = (read(own.join("node.key")), read(own.join("node.pem")));
+        let key = read(own.join("node.key"));
+        let certificate = read(own.join("node.pem"));
         replace_files(&cluster, node, &[("node.key", &key), ("node.pem", &certificate)]).await;
         is_working("a node has its new certificate").await;
     }

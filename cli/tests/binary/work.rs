@@ -43,7 +43,8 @@ impl Cli {
 async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
     let options = ClusterOptions { nodes: 1, ..ClusterOptions::new(env!("CARGO_BIN_EXE_campanile")) };
     let cluster = ProcessCluster::start(options).await.unwrap();
-    let (client, cli) = (cluster.client().unwrap(), Cli(cluster.endpoints().join(",")));
+    let client = cluster.client().unwrap();
+    let cli = Cli(cluster.endpoints().join(","));
 
     cli.text(&["task", "create", "letter", "--queue", "mail", "--payload", r#"{"to":"a"}"#]);
     cli.assert_prints(&["task", "get", "letter"], &["queue mail", "1d"]);
@@ -94,7 +95,9 @@ async fn a_run_waits_in_its_queue_until_a_worker_has_done_it() {
         (lease.run.to_string(), lease.payload.as_ref().map(Json::as_str)),
         (again.clone(), Some(r#"{"to":"b"}"#))
     );
-    let (result, error, retry) = (WorkResult::Fail, Some("no such street".into()), Some(RetryAsked::Never));
+    let result = WorkResult::Fail;
+    let error = Some("no such street".into());
+    let retry = Some(RetryAsked::Never);
     let failed = RunReport { error, retry, ..RunReport::new(lease.run, lease.token, result) };
     client.complete(&CompleteRequest { worker: "postman".into(), runs: vec![failed] }).await.unwrap();
     cli.assert_prints(&["queue", "dead", "mail"], &[&again, "letter", "no such street"]);

@@ -85,7 +85,8 @@ mod tests {
         let duration = Duration::from_millis(100);
         let (_renewals, lease) = watch::channel(Lease::new(Instant::now(), duration));
         let resumed = Arc::new(AtomicBool::new(false));
-        let (resumed_flag, mut has_stalled) = (resumed.clone(), false);
+        let resumed_flag = resumed.clone();
+        let mut has_stalled = false;
         let mut work: HandlerFuture = Box::pin(std::future::poll_fn(move |cx| {
             if std::mem::replace(&mut has_stalled, true) {
                 resumed_flag.store(true, Ordering::SeqCst);

@@ -339,7 +339,8 @@ impl EventLoop {
             return;
         }
         self.heartbeat_sent_at = now;
-        let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
+        let client = self.worker.client.clone();
+        let worker = self.worker.claim.worker.clone();
         self.heartbeat_call = Some(Box::pin(async move {
             let request = BeatRequest { worker, runs };
             let response = client.heartbeat_within(&request, limit).await;
@@ -438,7 +439,8 @@ impl EventLoop {
             return;
         }
         self.set_reporting(&runs, true);
-        let (client, worker) = (self.worker.client.clone(), self.worker.claim.worker.clone());
+        let client = self.worker.client.clone();
+        let worker = self.worker.claim.worker.clone();
         let limit = self.completion_timeout;
         self.completion_call = Some(Box::pin(async move {
             let response = send_results(&client, &worker, &runs, limit).await;

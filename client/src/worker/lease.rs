@@ -34,7 +34,8 @@ impl Lease {
     }
 
     pub fn renew(&mut self, sent_at: Instant, duration: Duration) {
-        (self.renewed_at, self.duration) = (sent_at, duration);
+        self.renewed_at = sent_at;
+        self.duration = duration;
     }
 
     pub fn cancel(&mut self, now: Instant) {

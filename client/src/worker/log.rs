@@ -265,7 +265,8 @@ impl LogSender {
     async fn send(&mut self, client: &Client, worker: &str, on_error: &OnError) -> crate::Result<()> {
         // Results wait for the logs of attempts that have ended.
         self.logs.make_contiguous().sort_by_cached_key(|log| log.buffer().ended_at.is_none());
-        let (mut budget, mut runs) = (limits::BODY_BYTES - 8 * limits::WORKER_BYTES, Vec::new());
+        let mut budget = limits::BODY_BYTES - 8 * limits::WORKER_BYTES;
+        let mut runs = Vec::new();
         for log in self.logs.iter().take(limits::CLAIM_RUNS as usize) {
             let lines = log.buffer().take_lines(&mut budget);
             if lines.is_empty() {

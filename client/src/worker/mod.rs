@@ -120,7 +120,8 @@ impl Worker {
     /// Returns a builder for a worker with this name. No other process may use the name at the same time.
     pub fn builder(client: Client, name: impl Into<String>) -> WorkerBuilder {
         let claim = ClaimRequest { capacity: Some(1), ..ClaimRequest::new(name, Vec::new()) };
-        let (by_task, by_queue) = (BTreeMap::new(), BTreeMap::new());
+        let by_task = BTreeMap::new();
+        let by_queue = BTreeMap::new();
         let on_error = Arc::new(|error: &Error| tracing::warn!(%error, "worker error; continuing"));
         let drain = watch::Sender::new(None);
         WorkerBuilder {
@@ -387,7 +388,8 @@ impl WorkerBuilder {
     /// is required.
     pub fn build(self) -> Result<Worker> {
         let ClaimRequest { queues, lease, .. } = &self.worker.claim;
-        let (capacity, lease) = (self.worker.capacity(), *lease);
+        let capacity = self.worker.capacity();
+        let lease = *lease;
         // The cluster accepts longer leases, but shortens them to this maximum.
         let leases = limits::LEASE_MIN..=limits::WORKER_LOST_AFTER;
         let message = if queues.is_empty() || queues.len() > limits::CLAIM_QUEUES {

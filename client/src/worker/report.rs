@@ -46,7 +46,8 @@ pub(super) fn log_failure(report: &RunReport, answer: &CompletedRun) {
     else {
         return;
     };
-    let (run, error) = (report.run, report.error.as_deref().unwrap_or_default());
+    let run = report.run;
+    let error = report.error.as_deref().unwrap_or_default();
     if [RunState::Failed, RunState::TimedOut].map(RunState::as_str).contains(&state) {
         tracing::error!(%run, error, "a run has failed for good");
     } else if state == RunState::Retrying.as_str() {

@@ -151,7 +151,8 @@ fn json(body: &impl Serialize) -> Response<Full<Bytes>> {
 }
 
 fn problem(status: u16, code: &str) -> Response<Full<Bytes>> {
-    let (kind, detail) = (format!("/v1/errors/{code}"), "as scripted");
+    let kind = format!("/v1/errors/{code}");
+    let detail = "as scripted";
     let problem = serde_json::json!({
         "type": kind, "title": code, "status": status, "code": code, "detail": detail, "retryable": false,
     });
@@ -177,7 +178,9 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
         !state.waiting.is_empty() || is_known || state.order == WorkerOrder::Drain
     };
     let _ = tokio::time::timeout(request.wait.to_std(), waiting.wait_for(can_respond)).await;
-    let (mut runs, mut is_lost, mut order) = (Vec::new(), false, WorkerOrder::Work);
+    let mut runs = Vec::new();
+    let mut is_lost = false;
+    let mut order = WorkerOrder::Work;
     state.send_modify(|state| {
         let ids = state.runs_by_claim.get(&request.claim_id).cloned().unwrap_or_else(|| {
             order = state.order;

@@ -115,7 +115,8 @@ async fn a_cut_off_worker_drops_its_handler_before_the_lease_ends() {
 async fn a_shortened_lease_survives_a_hung_heartbeat() {
     let queue = Queue::start(Millis::from_secs(3)).await;
     let run = queue.add("a");
-    let (hangs, given_up) = (queue.state.clone(), queue.state.clone());
+    let hangs = queue.state.clone();
+    let given_up = queue.state.clone();
     let worker = Worker::builder(queue.client(), "w").on_queue("mail", move |_| {
         let mut state = hangs.subscribe();
         hangs.send_modify(|state| state.heartbeats_hang = true);
@@ -135,7 +136,8 @@ async fn a_shortened_lease_survives_a_hung_heartbeat() {
 #[tokio::test]
 async fn drain_lets_handlers_finish_and_releases_the_rest() {
     let queue = Queue::start(LONG_LEASE).await;
-    let (quick, slow) = (queue.add("quick"), queue.add("slow"));
+    let quick = queue.add("quick");
+    let slow = queue.add("slow");
     let (finish, may_finish) = watch::channel(false);
     let (begun, mut has_begun) = mpsc::unbounded_channel();
     let worker = Worker::builder(queue.client(), "w").capacity(3).on_queue("mail", move |job: Job| {
@@ -177,7 +179,8 @@ async fn a_run_confirmed_during_a_drain_is_declined() {
         })
         .build()
         .unwrap();
-    let (handle, running) = (worker.handle(), tokio::spawn(worker.run()));
+    let handle = worker.handle();
+    let running = tokio::spawn(worker.run());
     // The worker has claimed the run, but its first heartbeat got no response.
     has_failed.recv().await.unwrap();
     handle.drain(Duration::ZERO);
@@ -231,7 +234,8 @@ async fn a_missing_queue_does_not_block_other_queues() {
 #[tokio::test]
 async fn the_example_worker_drains_on_sigterm() {
     let queue = Queue::start(LONG_LEASE).await;
-    let (short, long) = (queue.add(vec!["ann"; 3]), queue.add(vec!["bob"; 1000]));
+    let short = queue.add(vec!["ann"; 3]);
+    let long = queue.add(vec!["bob"; 1000]);
     let send_sigterm = async {
         let is_sent = |state: &crate::queue::State| state.leased.values().any(|run| run.checkpoint.is_some());
         queue.wait_until("a mail was sent", is_sent).await;

@@ -49,7 +49,8 @@ async fn open_host(broker: &BrokerSpec, (host, port): &(String, u16)) -> Result<
     let mut uri: AMQPUri = format!("{scheme}://{host}:{port}/{vhost}").parse()?;
     uri.query.heartbeat = Some(HEARTBEAT_SECONDS);
     if let Some((user, password)) = broker.username.clone().zip(broker.password.clone()) {
-        (uri.authority.userinfo.username, uri.authority.userinfo.password) = (user, password);
+        uri.authority.userinfo.username = user;
+        uri.authority.userinfo.password = password;
     }
     let tls = broker.tls.clone().unwrap_or_default();
     let identity =

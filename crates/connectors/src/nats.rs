@@ -56,7 +56,8 @@ impl Publisher for NatsPublisher {
             }
             let own = [(ID_HEADER, message.id), ("Content-Type", message.content_type)];
             let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-            let (mut headers, mut bytes) = (HeaderMap::new(), "NATS/1.0\r\n\r\n".len() + message.body.len());
+            let mut headers = HeaderMap::new();
+            let mut bytes = "NATS/1.0\r\n\r\n".len() + message.body.len();
             for (name, value) in own.chain(message.headers) {
                 bytes += name.len() + ": \r\n".len() + value.len();
                 headers.insert(name.as_str(), HeaderValue::from_lossy(&value));

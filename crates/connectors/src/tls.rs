@@ -12,7 +12,8 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
 }
 
 pub fn client_config(broker: &BrokerSpec) -> Result<ClientConfig, String> {
-    let (tls, mut roots) = (broker.tls.clone().unwrap_or_default(), RootCertStore::empty());
+    let tls = broker.tls.clone().unwrap_or_default();
+    let mut roots = RootCertStore::empty();
     match &tls.ca {
         Some(pem) => certificates(pem)?.into_iter().try_for_each(|ca| roots.add(ca)).map_err(cannot("use tls.ca"))?,
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),

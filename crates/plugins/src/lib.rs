@@ -71,7 +71,8 @@ impl Module {
     /// Fails if no call could start within these limits.
     pub fn check_fits(&self, limits: &PluginLimits) -> Result<(), String> {
         if self.initial_mib > u64::from(limits.memory_mib) {
-            let (needed, allowed) = (self.initial_mib, limits.memory_mib);
+            let needed = self.initial_mib;
+            let allowed = limits.memory_mib;
             return Err(format!("the module starts with {needed} MiB of memory, and its limit is {allowed} MiB"));
         }
         Ok(())

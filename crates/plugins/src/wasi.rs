@@ -48,7 +48,8 @@ pub fn link(module: &wasmi::Module) -> Result<Linker<Host>, String> {
     let mut linker = Linker::new(module.engine());
     linker.allow_shadowing(true);
     for import in module.imports() {
-        let (from, name) = (import.module(), import.name().to_owned());
+        let from = import.module();
+        let name = import.name().to_owned();
         let kind = match import.ty() {
             ExternType::Func(kind) if from == WASI && matches!(kind.results(), [] | [ValType::I32]) => kind.clone(),
             _ => return Err(format!("the module imports {name:?} from {from:?}; only {WASI} is available")),
@@ -129,7 +130,8 @@ impl Host {
             | ("fd_write", [descriptor @ (1 | 2), buffers, count, result]) => {
                 let mut total = 0;
                 for buffer in (0..count.min(LIST_ITEMS)).map(|position| buffers + 8 * position) {
-                    let (start, length) = (memory.number(buffer, 4)?, memory.number(buffer + 4, 4)?);
+                    let start = memory.number(buffer, 4)?;
+                    let length = memory.number(buffer + 4, 4)?;
                     total += self.transfer(descriptor, memory.slice(start, length)?);
                 }
                 memory.put_u32(result, total as u64)
@@ -185,9 +187,11 @@ impl Host {
         }
         let mut waits = Vec::new();
         for at in (0..count).map(|position| subscriptions + 48 * position) {
-            let (user_data, kind) = (memory.number(at, 8)?, memory.number(at + 8, 1)?);
-            let (clock, time, flags) =
-                (memory.number(at + 16, 4)?, memory.number(at + 24, 8)?, memory.number(at + 40, 2)?);
+            let user_data = memory.number(at, 8)?;
+            let kind = memory.number(at + 8, 1)?;
+            let clock = memory.number(at + 16, 4)?;
+            let time = memory.number(at + 24, 8)?;
+            let flags = memory.number(at + 40, 2)?;
             let wait = match (kind, flags & 1) {
                 (0, 0) => time,
                 (0, _) => time.saturating_sub(self.nanoseconds(clock)),
@@ -195,7 +199,8 @@ impl Host {
             };
             waits.push((Duration::from_nanos(wait), user_data, kind));
         }
-        let (shortest, since) = (waits.iter().map(|(wait, ..)| *wait).min().unwrap_or_default(), Instant::now());
+        let shortest = waits.iter().map(|(wait, ..)| *wait).min().unwrap_or_default();
+        let since = Instant::now();
         while since.elapsed() < shortest && self.check_time().is_ok() {
             std::thread::sleep(shortest.saturating_sub(since.elapsed()).min(SLEEP_SLICE));
         }

@@ -144,7 +144,8 @@ impl Commands {
     /// command.
     #[cfg(target_os = "linux")]
     pub async fn unrunnable_reason(&self, exec: &ExecTarget) -> Option<String> {
-        let (commands, exec) = (self.clone(), exec.clone());
+        let commands = self.clone();
+        let exec = exec.clone();
         seam::run_blocking(move || crate::process::unrunnable_reason(&exec, &commands.0.rules)).await.ok().flatten()
     }
 
@@ -184,14 +185,16 @@ impl Commands {
         };
         // Each runner gets its own table, so that cleaning up after one cannot affect the next.
         let running: Arc<Waiters> = Arc::new(Mutex::new(Some(BTreeMap::new())));
-        let (waiters, on_isolation) = (running.clone(), self.0.on_isolation.clone());
+        let waiters = running.clone();
+        let on_isolation = self.0.on_isolation.clone();
         seam::spawn_dedicated("to the runner", async move { drop(write()) })?.detach();
         seam::spawn_dedicated(
             "from the runner",
             async move { read_from_runner(runner, output, &waiters, &on_isolation) },
         )?
         .detach();
-        (connection.sender, connection.running) = (Some(sender), running);
+        connection.sender = Some(sender);
+        connection.running = running;
         Ok(())
     }
 
@@ -212,7 +215,8 @@ impl Commands {
 
 /// Dispatches the runner's messages until it exits. Then kills its remaining processes and fails its waiters.
 fn read_from_runner(mut runner: Child, mut output: impl Read, running: &Waiters, on_isolation: &IsolationCallback) {
-    let (mut buffer, mut bytes) = (Vec::new(), vec![0; 64 << 10]);
+    let mut buffer = Vec::new();
+    let mut bytes = vec![0; 64 << 10];
     // The parent cgroup of the runner's programs.
     let mut cgroup = None;
     let read_loop = || -> io::Result<()> {

@@ -103,7 +103,8 @@ impl Meter {
 
 /// Returns the busy and the total time of the processors that this process may use.
 fn machine_cpu(root: &Path) -> Option<(f64, f64)> {
-    let (status, stat) = (read(root, "proc/self/status"), read(root, "proc/stat"));
+    let status = read(root, "proc/self/status");
+    let stat = read(root, "proc/stat");
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
     let is_allowed = |cpu: u32| {
         let contains = |range: &str| {
@@ -116,7 +117,8 @@ fn machine_cpu(root: &Path) -> Option<(f64, f64)> {
         let (cpu, ticks) = line.strip_prefix("cpu")?.split_once(' ')?;
         // The later columns repeat parts of these. The fourth and fifth are idle time.
         let ticks: Vec<f64> = ticks.split_whitespace().take(8).filter_map(|ticks| ticks.parse().ok()).collect();
-        let (total, idle) = (ticks.iter().sum::<f64>(), ticks.get(3..5)?.iter().sum::<f64>());
+        let total = ticks.iter().sum::<f64>();
+        let idle = ticks.get(3..5)?.iter().sum::<f64>();
         is_allowed(cpu.parse().ok()?).then_some((total - idle, total))
     };
     stat.lines().filter_map(times).reduce(|sum, times| (sum.0 + times.0, sum.1 + times.1))

@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn messages_are_read_only_when_complete() {
         let message = FromRunner::Output { id: 7, stream: Stream::Error, bytes: vec![1, 2, 3] };
-        let (mut encoded, mut buffer) = (Vec::new(), Vec::new());
+        let mut encoded = Vec::new();
+        let mut buffer = Vec::new();
         write(&message, &mut encoded);
         write(&message, &mut encoded);
         let mut found = 0;

@@ -228,7 +228,8 @@ mod skew {
         pub fn drift(&self, ppm: i32) {
             let now = true_us();
             let mut skew = self.skew();
-            (skew.ppm, skew.since_us) = (ppm, now);
+            skew.ppm = ppm;
+            skew.since_us = now;
         }
 
         /// Stops the wall clock.

@@ -278,7 +278,8 @@ mod tests {
     #[tokio::test]
     async fn backlog_holds_many_pending_connections() {
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let (address, mut waiting) = (listener.local_addr().unwrap().to_string(), Vec::new());
+        let address = listener.local_addr().unwrap().to_string();
+        let mut waiting = Vec::new();
         while waiting.len() < 200 {
             // With a full backlog, connecting takes at least a second.
             waiting.push(connect(&address, Duration::from_millis(900)).await.expect("the backlog is not full"));

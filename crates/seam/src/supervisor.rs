@@ -196,7 +196,8 @@ mod tests {
 
     #[tokio::test]
     async fn failure_names_the_component_that_panicked_or_ended() {
-        let (panics, ends) = (Supervisor::default(), Supervisor::default());
+        let panics = Supervisor::default();
+        let ends = Supervisor::default();
         panics.start("scheduler", async { panic!("{} of {}", 3, 2) });
         let how = "panicked: 3 of 2".to_owned();
         assert_eq!(panics.failed().await, Failure::Part { part: "scheduler", how });

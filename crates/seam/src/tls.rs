@@ -442,7 +442,8 @@ mod with_rustls {
             let rejected = |role: &str, error: Error| {
                 format!("another node would reject it as a {role}: {}", unwrap_explanation(io::Error::other(error)))
             };
-            let (own, intermediates) = (&chain[0], &chain[1..]);
+            let own = &chain[0];
+            let intermediates = &chain[1..];
             of_servers
                 .verify_server_cert(own, intermediates, &name, &[], now)
                 .map_err(|error| rejected("server", error))?;

@@ -109,12 +109,14 @@ impl LogStore {
             Some(bytes) => {
                 let mut vote: StoredVote = codec::decode(&strip_checksum(&bytes)?).map_err(corrupt)?;
                 if planted!(VoteForgotten) {
-                    (vote.node, vote.committed) = (0, false);
+                    vote.node = 0;
+                    vote.committed = false;
                 }
                 Some(vote.into())
             }
         };
-        let (first, end) = (entry_key(partition, 0), entry_key(partition, u64::MAX));
+        let first = entry_key(partition, 0);
+        let end = entry_key(partition, u64::MAX);
         let entries = |reverse| engine.scan(ENTRIES, Bound::Included(&first), Bound::Included(&end), reverse);
         let newest = entries(true).next().transpose()?;
         let last = match newest {
@@ -148,7 +150,8 @@ impl LogStore {
     /// Returns the node that owns the log, and assigns an unowned or empty log to `node`. The assignment becomes
     /// durable with the next sync.
     pub fn owner(&self, node: NodeId) -> io::Result<NodeId> {
-        let (engine, key) = (&self.shared.engine, meta_key(self.shared.partition, KEY_OWNER));
+        let engine = &self.shared.engine;
+        let key = meta_key(self.shared.partition, KEY_OWNER);
         if let Some(bytes) = engine.get(META, &key)?.filter(|_| !self.is_empty()) {
             return Ok(NodeId(codec::decode::<StoredOwner>(&strip_checksum(&bytes)?).map_err(corrupt)?.node));
         }
@@ -311,7 +314,8 @@ impl LogStore {
 
 impl Shared {
     fn read_disk(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let (lower, upper) = (entry_key(self.partition, start), entry_key(self.partition, end));
+        let lower = entry_key(self.partition, start);
+        let upper = entry_key(self.partition, end);
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         for row in self.engine.scan(ENTRIES, Bound::Included(&lower), Bound::Excluded(&upper), false) {

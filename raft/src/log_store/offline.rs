@@ -98,7 +98,9 @@ impl StoppedLog {
 
 /// Writes an empty log that continues after `last`, with a vote for no node.
 pub fn begin_after(disk: &dyn Disk, partition: Partition, last: LogId) -> io::Result<()> {
-    let (engine, last, mut batch) = (open(disk)?, StoredLogId::from(last), Batch::default());
+    let engine = open(disk)?;
+    let last = StoredLogId::from(last);
+    let mut batch = Batch::default();
     let vote = StoredVote { term: last.term + 1, node: 0, committed: false };
     batch.put(META, meta_key(partition, KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
     batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&last, Level::BASELINE)));

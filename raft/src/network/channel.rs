@@ -104,8 +104,11 @@ struct Link {
 
 impl Channel {
     pub fn new(identity: Identity, metrics: Arc<Metrics>, to: NodeId, address: String, keep_alive: Duration) -> Self {
-        let (link, abandoned, last_response) = (Arc::default(), Notify::new(), std::sync::Mutex::new(instant()));
-        let (last_tls_error, may_be_rejected) = (std::sync::Mutex::default(), AtomicBool::new(false));
+        let link = Arc::default();
+        let abandoned = Notify::new();
+        let last_response = std::sync::Mutex::new(instant());
+        let last_tls_error = std::sync::Mutex::default();
+        let may_be_rejected = AtomicBool::new(false);
         let auth_enabled = std::sync::Mutex::default();
         let inner = Inner {
             identity,
@@ -264,7 +267,8 @@ impl Channel {
         }
         // The attempt outlasts this call. Otherwise, after an outage, each waiting call could get its turn just before
         // its timeout, and none would finish the handshake with a distant peer.
-        let (channel, (sender, opened)) = (self.clone(), oneshot::channel());
+        let channel = self.clone();
+        let (sender, opened) = oneshot::channel();
         seam::spawn(async move { drop(sender.send(channel.open(&mut link).await)) });
         opened.await.unwrap_or_else(|_| Err(CallError::Unreachable("the node is stopping".to_owned())))
     }
@@ -278,7 +282,8 @@ impl Channel {
             }
             Err(error) => {
                 let backoff = BACKOFF_MIN.saturating_mul(1 << link.failures.min(8)).min(BACKOFF_MAX);
-                let (failures, last_error) = (link.failures + 1, error.to_string());
+                let failures = link.failures + 1;
+                let last_error = error.to_string();
                 let message = format!("{}: {last_error}", self.inner.address);
                 *link = Link { sender: None, failures, not_before: Some(began + backoff), last_error };
                 Err(CallError::Unreachable(message))
@@ -444,7 +449,8 @@ mod tests {
 
     /// Returns a new CA, and its certificate.
     fn authority(name: &str) -> (rcgen::Issuer<'static, rcgen::KeyPair>, String) {
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let pem = params.self_signed(&key).unwrap().pem();
@@ -480,10 +486,12 @@ mod tests {
     #[tokio::test]
     async fn a_call_waits_for_tls_acceptance_only_after_a_failure() {
         let directory = tempfile::tempdir().unwrap();
-        let ((ours, ca), (theirs, _)) = (authority("ours"), authority("theirs"));
+        let (ours, ca) = authority("ours");
+        let (theirs, _) = authority("theirs");
         let tls_for = |issuer, node| tls_for(directory.path(), &ca, issuer, node);
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
-        let (server_tls, address) = (tls_for(&ours, 2), listener.local_addr().unwrap().to_string());
+        let server_tls = tls_for(&ours, 2);
+        let address = listener.local_addr().unwrap().to_string();
         // This server never writes first.
         let serving = async {
             let (mut stream, _) = server_tls.accept(listener.accept().await.unwrap().0).await.unwrap();
@@ -522,7 +530,8 @@ mod tests {
 
         let directory = tempfile::tempdir().unwrap();
         let [cert, key, ca] = ["cert", "key", "ca"].map(|name| directory.path().join(name));
-        let ((ours, ca_pem), (theirs, _)) = (authority("ours"), authority("theirs"));
+        let (ours, ca_pem) = authority("ours");
+        let (theirs, _) = authority("theirs");
         let key_pair = rcgen::KeyPair::generate().unwrap();
         std::fs::write(&ca, ca_pem).unwrap();
         std::fs::write(&key, key_pair.serialize_pem()).unwrap();

@@ -104,7 +104,8 @@ impl Peers {
             return channel.clone();
         }
         let inner = &self.inner;
-        let (identity, metrics) = (inner.identity.clone(), inner.metrics.clone());
+        let identity = inner.identity.clone();
+        let metrics = inner.metrics.clone();
         let channel = Channel::new(identity, metrics, to, address.to_owned(), inner.timing.keep_alive);
         channels.insert((to, traffic), channel.clone());
         channel
@@ -445,7 +446,8 @@ mod tests {
 
     /// Returns a client that sends entries to a follower.
     async fn sender(address: String) -> Peer {
-        let (metrics, timing) = (Arc::<Metrics>::default(), Timing::default());
+        let metrics = Arc::<Metrics>::default();
+        let timing = Timing::default();
         let mut peers = Peers::new(mock_follower::leader(), metrics, timing, ElectionTimeout::default());
         peers.new_client(2, &PeerNode { peer: address, api: String::new() }).await
     }

@@ -80,7 +80,8 @@ impl Progress {
             clock::sleep(left.min(Duration::from_secs(5))).await;
             let now = self.chunks.load(Ordering::Relaxed);
             if now != seen {
-                (seen, moved) = (now, clock::instant());
+                seen = now;
+                moved = clock::instant();
             }
         }
     }
@@ -102,7 +103,8 @@ fn outgoing(
         File { file: usize, offset: u64 },
     }
     stream::try_unfold(Cursor::Head, move |at| {
-        let (snapshot, progress) = (snapshot.clone(), progress.clone());
+        let snapshot = snapshot.clone();
+        let progress = progress.clone();
         async move {
             progress.chunks.fetch_add(1, Ordering::Relaxed);
             let (mut file, offset) = match at {

@@ -61,7 +61,8 @@ impl Connections {
             oldest.notify_one();
         }
         unverified.next += 1;
-        let (number, evict) = (unverified.next, Arc::new(Notify::new()));
+        let number = unverified.next;
+        let evict = Arc::new(Notify::new());
         unverified.waiting.insert(number, evict.clone());
         Connection { connections: self.clone(), number, evict, permit: OnceLock::new() }
     }

@@ -112,7 +112,9 @@ pub async fn serve(listener: seam::Listener, node: Arc<Components>, mut stop: wa
                 continue;
             }
         };
-        let (slot, server, stop) = (Arc::new(connections.admit()), server.clone(), stop.clone());
+        let slot = Arc::new(connections.admit());
+        let server = server.clone();
+        let stop = stop.clone();
         seam::spawn(async move {
             tokio::select! {
                 biased;
@@ -139,9 +141,12 @@ impl Server {
             }
         };
         let service = {
-            let (server, slot) = (self.clone(), slot.clone());
+            let server = self.clone();
+            let slot = slot.clone();
             service_fn(move |request| {
-                let (server, slot, certificate) = (server.clone(), slot.clone(), certificate.clone());
+                let server = server.clone();
+                let slot = slot.clone();
+                let certificate = certificate.clone();
                 async move { Ok::<_, Infallible>(server.respond(request, from, &certificate, &slot).await) }
             })
         };
@@ -240,13 +245,15 @@ impl Server {
     fn admit(&self, request: &Request<Incoming>, certificate: &PeerCertificate) -> Result<(Call, NodeId), PeerError> {
         let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         let this_node = self.node.identity.node();
-        let (theirs, ours) = (header(HEADER_LEVELS), self.node.identity.levels().range());
+        let theirs = header(HEADER_LEVELS);
+        let ours = self.node.identity.levels().range();
         if !theirs.parse::<LevelRange>().is_ok_and(|theirs| theirs.overlaps(ours)) {
             let reason = format!("the sender supports feature levels {theirs:?}, but this node supports {ours}");
             return Err(PeerError::new(StatusCode::UPGRADE_REQUIRED, reason));
         }
         sometimes!(MixedBuilds, !theirs.ends_with(&ours.to.to_string()));
-        let (theirs, ours) = (header(HEADER_PARTITION), self.node.identity.partition());
+        let theirs = header(HEADER_PARTITION);
+        let ours = self.node.identity.partition();
         if theirs != ours.to_string() {
             let reason = format!("the call is for partition {theirs:?}, but this replica belongs to partition {ours}");
             return Err(PeerError::new(StatusCode::MISDIRECTED_REQUEST, reason));
@@ -535,7 +542,8 @@ mod tests {
 
     #[test]
     fn rejections_of_one_host_do_not_hide_those_of_others() {
-        let (rejections, host) = (RejectionLog::default(), |last: u8| IpAddr::from([10, 0, 0, last]));
+        let rejections = RejectionLog::default();
+        let host = |last: u8| IpAddr::from([10, 0, 0, last]);
         let logged = (0..99).filter(|number| rejections.should_log(host(1), &number.to_string())).count();
         assert_eq!(logged, MAX_LOGGED_PER_HOST);
         let others = [host(2), host(2), host(10)].map(|from| rejections.should_log(from, "0"));

@@ -46,7 +46,9 @@ struct Forwarder {
 /// Starts the task that forwards waiting proposals until the node stops.
 pub fn start(waiting: Arc<Lanes>, deps: &Deps) {
     // Calls briefly outlive the node, and must not hold its store open.
-    let (raft, peers, metrics) = (deps.raft.clone(), deps.peers.clone(), deps.metrics.clone());
+    let raft = deps.raft.clone();
+    let peers = deps.peers.clone();
+    let metrics = deps.metrics.clone();
     let origin = seam::rng().random_range(1..u64::MAX);
     let forwarder = Arc::new(Forwarder { waiting, raft, peers, metrics, origin, sent: AtomicU64::new(0) });
     let running = forwarder.run(deps.leadership.clone(), deps.stopping.clone());
@@ -201,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_busy_namespace_does_not_block_others() {
-        let (calls, [one, other]) = (Calls::default(), ["a", "b"].map(Arc::<str>::from));
+        let calls = Calls::default();
+        let [one, other] = ["a", "b"].map(Arc::<str>::from);
         let mut in_flight: Vec<CallPermit> = (0..CALLS_PER_NAMESPACE).map(|_| calls.acquire(one.clone())).collect();
         assert!(!calls.has_capacity(&one) && calls.has_capacity(&other));
         in_flight.pop();
@@ -216,10 +219,13 @@ mod tests {
         use crate::network::mock_follower::{self, TIMEOUT};
 
         let (address, mut received) = mock_follower::start().await;
-        let (metrics, timing) = (Arc::<Metrics>::default(), Timing::default());
+        let metrics = Arc::<Metrics>::default();
+        let timing = Timing::default();
         let peers = Peers::new(mock_follower::leader(), metrics, timing, ElectionTimeout::default());
         let channel = peers.channel(NodeId(2), &address, Traffic::Control);
-        let (calls, namespace, waiting) = (Calls::default(), Arc::<str>::from("a"), Lanes::new(&Limits::default()));
+        let calls = Calls::default();
+        let namespace = Arc::<str>::from("a");
+        let waiting = Lanes::new(&Limits::default());
         let in_flight: Vec<CallPermit> = (1..CALLS_PER_NAMESPACE).map(|_| calls.acquire(namespace.clone())).collect();
         let request = ProposeRequest { term: 1, origin: 1, lane: Lane::Api.number(), proposals: Vec::new() };
         let call = calls.acquire(namespace.clone()).send(&channel, &request, &waiting);

@@ -148,7 +148,8 @@ impl Job {
         let replies = vec![None; commands.len()];
         let handle = JobHandle { response: receiver, decided: decided.clone() };
         let content_bytes = bytes.saturating_sub(commands.len() * actor_bytes(&commands));
-        let (conflicts, taken) = (0, false);
+        let conflicts = 0;
+        let taken = false;
         (
             Self { lane, bytes, content_bytes, conflicts, commands, replies, response, decided, taken, reservation },
             handle,
@@ -267,7 +268,8 @@ impl Batch {
     }
 
     fn has_capacity(&self, job: &Job) -> bool {
-        let (bytes, commands) = (self.bytes + job.bytes, self.commands + job.replies.len());
+        let bytes = self.bytes + job.bytes;
+        let commands = self.commands + job.replies.len();
         self.jobs.is_empty() || (bytes <= self.max_bytes && commands <= self.max_commands)
     }
 
@@ -438,7 +440,8 @@ impl Lanes {
         if state.in_flight.load(Ordering::Relaxed) >= state.max_in_flight {
             return Vec::new();
         }
-        let (mut queue, mut batch) = (state.queue(), Batch::new(max_bytes, max_commands));
+        let mut queue = state.queue();
+        let mut batch = Batch::new(max_bytes, max_commands);
         while let Some(namespace) = queue.next_namespace(|_| true) {
             if !queue.fill_batch(&namespace, &mut batch, TURNS) {
                 break;
@@ -455,7 +458,8 @@ impl Lanes {
         max_commands: usize,
         is_eligible: impl Fn(&Arc<str>) -> bool,
     ) -> Option<(Arc<str>, Vec<Job>)> {
-        let (mut queue, mut batch) = (self.state(lane).queue(), Batch::new(max_bytes, max_commands));
+        let mut queue = self.state(lane).queue();
+        let mut batch = Batch::new(max_bytes, max_commands);
         let namespace = queue.next_namespace(is_eligible)?;
         queue.fill_batch(&namespace, &mut batch, 1);
         Some((namespace, batch.jobs))
@@ -594,7 +598,8 @@ mod tests {
     #[test]
     fn a_job_is_either_withdrawn_or_taken() {
         let lanes = Lanes::new(&Limits::default());
-        let ((first, handle), (second, other)) = (job(&lanes), job(&lanes));
+        let (first, handle) = job(&lanes);
+        let (second, other) = job(&lanes);
         lanes.push(first);
         lanes.push(second);
         assert!(handle.withdraw());
@@ -623,7 +628,8 @@ mod tests {
         let by = Actor { name: "token:ci".into(), from: Some("10.0.0.1".into()), ..Actor::default() };
         let signed = Command::By(Box::new(Authenticated { by, command: command.clone() }));
         let waiting = [command, signed].map(|command| {
-            let (lanes, bytes) = (Lanes::new(&Limits::default()), codec::encoded_len(std::slice::from_ref(&command)));
+            let lanes = Lanes::new(&Limits::default());
+            let bytes = codec::encoded_len(std::slice::from_ref(&command));
             let reservation =
                 lanes.reserve(Lane::Api, std::slice::from_ref(&command), bytes).expect("the lane has capacity");
             lanes.push(Job::new(Lane::Api, [command].into(), bytes, reservation).0);

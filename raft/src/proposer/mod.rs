@@ -101,7 +101,8 @@ impl Inner {
     /// Rejects a command that some member may not support. The level read here has been applied, so the entry that
     /// raised it precedes this command in the log.
     fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        let (required, level) = (command.since(), self.levels.current());
+        let required = command.since();
+        let level = self.levels.current();
         if required <= level {
             return Ok(());
         }

@@ -11,7 +11,8 @@ impl RejectedItems {
         commands: &mut Vec<Command>,
         check: impl Fn(&Command) -> Result<(), Rejection>,
     ) -> Result<Self, Rejection> {
-        let (mut rejected, mut index) = (Vec::new(), 0);
+        let mut rejected = Vec::new();
+        let mut index = 0;
         commands.retain(|command| {
             let checked = check(command);
             let passes = checked.is_ok();

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn there_are_fewer_slots_while_tasks_fire() {
-        let (mut window, now) = (WriteWindow::default(), instant());
+        let mut window = WriteWindow::default();
+        let now = instant();
         (0..SLOTS_WHILE_FIRING).for_each(|_| window.acquire());
         assert!(!window.is_full(now));
         window.record_fire(now);

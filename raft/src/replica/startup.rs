@@ -97,7 +97,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_damaged_state_is_not_reported_as_a_log_failure() {
-        let (disk, supervisor) = (MemDisk::new().attach(), Supervisor::default());
+        let disk = MemDisk::new().attach();
+        let supervisor = Supervisor::default();
         disk.write_file("state/CURRENT", b"").unwrap();
         let build = Build { partition: Partition(0), levels: Levels::new(Level::NEWEST), tls: None };
         let refused = open(disk, &build, 0, Arc::default(), supervisor.clone()).map(drop).unwrap_err();

@@ -188,7 +188,8 @@ impl Disk for RecordingDisk {
 /// The runtime has a single thread, so a blocking write on it would stall the whole node.
 #[tokio::test]
 async fn writing_the_identity_file_does_not_block_the_runtime() {
-    let (host, written) = (host(1, &free_addresses(1)), Arc::new(Mutex::new(Vec::new())));
+    let host = host(1, &free_addresses(1));
+    let written = Arc::new(Mutex::new(Vec::new()));
     let disk = RecordingDisk { disk: host.disk.attach(), written: written.clone(), failure: Arc::default() };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
@@ -228,9 +229,11 @@ impl Drop for SlowToClose {
 /// RocksDB aborts a process that exits while one of its threads closes a database.
 #[test]
 fn the_batcher_does_not_outlive_a_replica_that_is_dropped() {
-    let (runtime, is_closed) = (tokio::runtime::Runtime::new().unwrap(), Arc::new(AtomicBool::new(false)));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let is_closed = Arc::new(AtomicBool::new(false));
     runtime.block_on(async {
-        let (host, prepare) = (host(1, &free_addresses(1)), Arc::new(SlowToClose(is_closed.clone())));
+        let host = host(1, &free_addresses(1));
+        let prepare = Arc::new(SlowToClose(is_closed.clone()));
         let started = Replica::start(host.config, host.disk.attach(), prepare, host.clock).await;
         let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));
         wait_leadership(&replica, |now| now.ready).await;
@@ -247,7 +250,9 @@ async fn recording_the_log_end_is_retried_on_a_full_disk() {
 }
 
 async fn survives_write_error(kind: io::ErrorKind) {
-    let (host, written, failure) = (host(1, &free_addresses(1)), Arc::default(), Arc::default());
+    let host = host(1, &free_addresses(1));
+    let written = Arc::default();
+    let failure = Arc::default();
     let disk = RecordingDisk { disk: host.disk.attach(), written: Arc::clone(&written), failure: Arc::clone(&failure) };
     let started = Replica::start(host.config, Arc::new(disk), Arc::new(PrepareManual), host.clock).await;
     let replica = started.unwrap_or_else(|error| panic!("the replica failed to start: {error}"));

@@ -9,7 +9,8 @@ use campanile_model::{NodeId, TaskChange};
 use campanile_raft::{Lane, MembershipError, ProposeError, ReadError, ReplicaConfig, Role, StartError};
 
 fn keep_no_log(config: &mut ReplicaConfig) {
-    (config.snapshots.keep_bytes, config.snapshots.keep_bytes_needed) = (0, 0);
+    config.snapshots.keep_bytes = 0;
+    config.snapshots.keep_bytes_needed = 0;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -399,7 +400,8 @@ async fn refuses_to_start_with_data_of_another_node_or_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_went_back_is_refused_also_without_the_leader() {
     let mut cluster = Cluster::start(3).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let copy = cluster.host(follower).disk.copy();
     put_on(cluster.replica(leader), "after-the-copy").await;
     let has_acknowledged = || cluster.replica(leader).status().nodes.iter().all(|node| node.lag == Some(0));

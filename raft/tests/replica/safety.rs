@@ -198,7 +198,8 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
     let mut cluster = Cluster::start_with(3, |config| config.timing.lease = Duration::from_millis(900)).await;
     let leader = cluster.leader().await;
     let removed = cluster.follower().await;
-    let (leader_replica, removed_replica) = (cluster.replica(leader).clone(), cluster.replica(removed).clone());
+    let leader_replica = cluster.replica(leader).clone();
+    let removed_replica = cluster.replica(removed).clone();
     wait_until("all nodes have sent a heartbeat", || {
         leader_replica.peer_statuses().values().all(|peer| peer.incarnation != 0)
     })
@@ -210,8 +211,8 @@ async fn a_removed_node_is_tracked_until_its_last_lease_expires() {
     // The scheduler does not know of the removal yet.
     leader_replica.grant_leases(up(), 0);
     wait_until("its lease has expired, although it may still send heartbeats", || {
-        let (may_deliver, peer) =
-            (removed_replica.may_deliver(0), leader_replica.peer_statuses().get(&NodeId(removed)).copied());
+        let may_deliver = removed_replica.may_deliver(0);
+        let peer = leader_replica.peer_statuses().get(&NodeId(removed)).copied();
         assert!(
             !may_deliver || peer.is_some_and(|peer| !peer.is_member),
             "the removed node may deliver, but the leader does not track it as removed"

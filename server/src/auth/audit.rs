@@ -59,7 +59,8 @@ impl Auth {
         metrics: Arc<Metrics>,
     ) -> Result<(), StoreError> {
         let Some(state) = self.0 else { return std::future::pending().await };
-        let (mut usage_flushed_at, mut missing) = (clock.instant(), BTreeSet::new());
+        let mut usage_flushed_at = clock.instant();
+        let mut missing = BTreeSet::new();
         loop {
             clock.sleep(AUDIT_FLUSH_INTERVAL).await;
             if !replica.levels().is_served() {

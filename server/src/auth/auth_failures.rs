@@ -28,7 +28,8 @@ impl AuthFailures {
         let from = if counters.len() >= MAX_ADDRESSES && !counters.contains_key(&from) { None } else { from };
         let (count, since) = counters.entry(from).or_insert((0, now));
         if now.saturating_duration_since(*since) >= WINDOW {
-            (*count, *since) = (0, now);
+            *count = 0;
+            *since = now;
         }
         *count = count.saturating_add(1);
         *count > MAX_FAILURES
@@ -48,7 +49,8 @@ mod tests {
 
     #[test]
     fn repeated_failures_throttle_an_address_for_one_window() {
-        let (failures, start) = (AuthFailures::default(), campanile_seam::clock::instant());
+        let failures = AuthFailures::default();
+        let start = campanile_seam::clock::instant();
         let from = |last: u8| Some(IpAddr::from([10, 0, 0, last]));
         let throttled: Vec<bool> = (0..25).map(|_| failures.record(from(1), start)).collect();
         assert_eq!(throttled.iter().filter(|too_often| **too_often).count(), 5);
@@ -59,7 +61,8 @@ mod tests {
 
     #[test]
     fn the_number_of_tracked_addresses_is_bounded() {
-        let (failures, now) = (AuthFailures::default(), campanile_seam::clock::instant());
+        let failures = AuthFailures::default();
+        let now = campanile_seam::clock::instant();
         for number in 0..10_000_u32 {
             failures.record(Some(IpAddr::from(number.to_be_bytes())), now);
         }

@@ -62,7 +62,8 @@ impl Denials {
             if rows.keys().filter(|(by, ..)| (by == UNKNOWN_CALLER) == is_unknown).count() >= max {
                 // Over the row limit: drop the details, but keep the count.
                 let by = Actor { name: OTHERS.into(), ..Actor::default() };
-                let (refused, count) = (row.refused, row.count);
+                let refused = row.refused;
+                let count = row.count;
                 row = AuditRow { by, did: VARIOUS.into(), refused, count, ..AuditRow::default() };
                 key = group_key(&row);
             }

@@ -97,7 +97,8 @@ impl Issuer {
 
 impl From<Issuer> for IssuerConfig {
     fn from(Issuer { issuer, audience, keys, name, groups, grants }: Issuer) -> Self {
-        let (audience_claim, require) = (default_audience_claim(), BTreeMap::new());
+        let audience_claim = default_audience_claim();
+        let require = BTreeMap::new();
         Self {
             issuer,
             audience,
@@ -231,7 +232,8 @@ impl Issuers {
         // The unverified `iss` claim only selects the keys to verify with.
         let unverified = jwt::unverified_claims(token).map_err(|invalid| invalid.to_string())?;
         let token_issuer = unverified.get("iss").and_then(Value::as_str);
-        let (entries, mut errors) = (self.entries(), Vec::new());
+        let entries = self.entries();
+        let mut errors = Vec::new();
         // One issuer may be configured several times, with different audiences.
         for (name, IssuerEntry { issuer, keys }) in
             entries.iter().filter(|(_, entry)| token_issuer == Some(&entry.issuer.issuer))
@@ -442,7 +444,8 @@ mod tests {
 
     #[test]
     fn identity_has_the_subject_and_the_groups_with_grants() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         let identity = issuers.verify(&token(&key, "k1", json!({})), NOW).unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(
@@ -495,7 +498,8 @@ mod tests {
 
     #[test]
     fn invalid_tokens_are_rejected_with_a_reason() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         let good = token(&key, "k1", json!({}));
         let old = issuers.verify(&token(&key, "k1", json!({"exp": 1_799_999_000})), NOW);
@@ -546,7 +550,8 @@ mod tests {
 
     #[test]
     fn expiry_allows_for_clock_skew() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         let identity = issuers.verify(&token(&key, "k1", json!({"exp": 1_799_999_970})), NOW);
         assert!(identity.unwrap_or_else(|why| panic!("{why}")).expires_at > NOW);
@@ -554,7 +559,8 @@ mod tests {
 
     #[test]
     fn an_issuer_may_have_several_audiences() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         issuers.replace(["campanile", "ops"].map(|audience| (audience.to_owned(), issuer(audience))).into());
         for name in ["campanile", "ops"] {
             issuers.learn(name, "keys.json", &keys).unwrap();
@@ -567,7 +573,8 @@ mod tests {
 
     #[test]
     fn a_colon_in_an_issuer_name_does_not_leak_grants() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         let eu = Issuer { issuer: "https://eu.example".into(), grants: BTreeMap::new(), ..issuer("campanile") };
         issuers.replace([("corp".to_owned(), issuer("campanile")), ("corp:eu".to_owned(), eu)].into());
         issuers.learn("corp:eu", "keys.json", &keys).unwrap();
@@ -578,7 +585,8 @@ mod tests {
 
     #[test]
     fn a_huge_expiry_is_clamped() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         let identity = issuers.verify(&token(&key, "k1", json!({"exp": 1e300})), NOW);
         assert_eq!(identity.unwrap_or_else(|why| panic!("{why}")).expires_at, Timestamp::LAST);
@@ -586,7 +594,8 @@ mod tests {
 
     #[test]
     fn keys_rotate_and_an_invalid_key_set_keeps_the_old_keys() {
-        let (issuers, (old, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (old, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         for bad in ["", "{}", r#"{"keys": []}"#, "<html>"] {
             assert!(issuers.learn("corp", "keys.json", bad).is_err(), "{bad}");
@@ -602,7 +611,8 @@ mod tests {
 
     #[test]
     fn keys_from_a_replaced_source_are_ignored() {
-        let (issuers, (key, keys)) = (Issuers::default(), es256("k1"));
+        let issuers = Issuers::default();
+        let (key, keys) = es256("k1");
         configure_corp(&issuers, &keys);
         let new = Issuer { keys: "new.json".into(), ..issuer("campanile") };
         assert!(issuers.replace([("corp".to_owned(), new)].into()));

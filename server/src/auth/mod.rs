@@ -82,8 +82,10 @@ impl Auth {
     /// Turns authentication on if `file` is given.
     pub fn new(file: Option<FileTokens>, issuers: Issuers, vault: Vault) -> Self {
         Self(file.map(|file| {
-            let (failures, denials) = (AuthFailures::default(), Denials::default());
-            let (unknown_token_slots, used) = (Semaphore::new(MAX_UNKNOWN_TOKEN_WAITERS), Mutex::default());
+            let failures = AuthFailures::default();
+            let denials = Denials::default();
+            let unknown_token_slots = Semaphore::new(MAX_UNKNOWN_TOKEN_WAITERS);
+            let used = Mutex::default();
             Arc::new(AuthState { file, issuers, vault, failures, unknown_token_slots, denials, used })
         }))
     }

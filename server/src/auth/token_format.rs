@@ -35,7 +35,8 @@ pub fn read(text: &str) -> Option<(&str, SecretHash)> {
 /// Redacts the secrets of all tokens in `text`. Users paste tokens where a name belongs, and others can read the
 /// request later.
 pub fn hide(text: &str) -> String {
-    let (mut redacted, mut rest) = (String::new(), text);
+    let mut redacted = String::new();
+    let mut rest = text;
     while let Some(begin) = rest.find(PREFIX) {
         let (before, token) = rest.split_at(begin + PREFIX.len());
         redacted.push_str(before);
@@ -79,7 +80,8 @@ mod tests {
         let end = if text.ends_with('A') { "B" } else { "A" };
         let damaged = format!("{}{end}", &text[..text.len() - 1]);
         assert_ne!(read(&damaged).unwrap().1, stored_hash);
-        let (shorter, longer) = (&text[..text.len() - 1], format!("{text}A"));
+        let shorter = &text[..text.len() - 1];
+        let longer = format!("{text}A");
         for foreign in ["", "cmp_", "cmp_x", "cmp_admin_test", "ghp_x_y", "Bearer x", shorter, &longer] {
             assert_eq!(read(foreign), None, "{foreign}");
         }
@@ -87,7 +89,8 @@ mod tests {
 
     #[test]
     fn secrets_are_redacted_anywhere_in_a_text() {
-        let (one, other) = (new_token("ci.eu-1").0, new_token("leaky").0);
+        let one = new_token("ci.eu-1").0;
+        let other = new_token("leaky").0;
         assert_eq!(hide(&one), "cmp_ci.eu-1_***");
         assert_eq!(hide(&format!("cmp_x, {one} and \"{other}\"")), "cmp_x, cmp_ci.eu-1_*** and \"cmp_leaky_***\"");
         for name in ["", "backup", "cmp_", "cmp_daily_report", "cmp_a_b cmp_c_d", "für_cmp_ü"] {

@@ -38,9 +38,11 @@ impl<'a> Ancestors<'a> {
     /// have ended whenever it has. Only `always` runs after a blocked need, and must rely on that set.
     fn compute(&self) -> Vec<Steps> {
         let empty = vec![0; self.joins.len().div_ceil(64)];
-        let (mut at_start, mut at_end) = (vec![empty.clone(); self.joins.len()], vec![empty; self.joins.len()]);
+        let mut at_start = vec![empty.clone(); self.joins.len()];
+        let mut at_end = vec![empty; self.joins.len()];
         for &step in self.graph.order.iter().filter(|step| !self.graph.needs[**step].is_empty()) {
-            let (join, needs) = (self.joins[step], &self.graph.needs[step]);
+            let join = self.joins[step];
+            let needs = &self.graph.needs[step];
             let known = if join == Join::Always { &at_end } else { &at_start };
             at_start[step] = combine(needs, known, self.starts_after_all(step));
             at_end[step] = combine(needs, &at_end, !matches!(join, Join::Count(_) | Join::First));

@@ -133,7 +133,8 @@ impl Cluster {
     }
 
     fn decide(&mut self, now: Timestamp, is_old: bool) {
-        let (view, task) = (self.store.view(), self.task());
+        let view = self.store.view();
+        let task = self.task();
         let compiled = PlanCache::default().get(&view, &task).unwrap();
         let plan = if is_old { &self.old_plan } else { &compiled.plan };
         let mut lines = decide(&task, &self.spec, plan, now, None).lines;

@@ -87,7 +87,8 @@ impl PlanCache {
                 return Ok(compiled);
             }
         }
-        let (task, version) = (state.id, state.version);
+        let task = state.id;
+        let version = state.version;
         let spec = view.spec(task, version)?.ok_or(PlanError::Missing { task, version })?;
         Ok(self.insert(state, self.compile(view, state, spec)?))
     }

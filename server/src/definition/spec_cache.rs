@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn entry_count_is_bounded() {
-        let (mut cache, spec) = (SpecCache::default(), webhook(Vec::new()));
+        let mut cache = SpecCache::default();
+        let spec = webhook(Vec::new());
         for task in 0..9 {
             assert_eq!(cache.put((TaskId(task), 1), task, &spec, 4), task >= 4);
         }
@@ -74,7 +75,8 @@ mod tests {
             let payload = Some(Json::from_value(&"x".repeat(bytes).into()));
             TaskSpec { payload, ..webhook(Vec::new()) }
         };
-        let (mut cache, third) = (SpecCache::default(), large(limits::DEFINITIONS_BYTES / 3));
+        let mut cache = SpecCache::default();
+        let third = large(limits::DEFINITIONS_BYTES / 3);
         for task in 0..5 {
             cache.put((TaskId(task), 1), task, &third, 99);
             cache.put((TaskId(task), 1), task, &third, 99);

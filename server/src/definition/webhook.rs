@@ -111,7 +111,8 @@ pub fn unify_urls(spec: &mut TaskSpec) {
 /// an invalid URL.
 fn normalize_url(url: &str) -> Option<String> {
     let uri = parse_url(url)?;
-    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?);
+    let scheme = uri.scheme_str()?;
+    let authority = uri.authority()?;
     let rest = url.split_once("://")?.1.strip_prefix(authority.as_str())?;
     let default_port: u16 = if scheme == "https" { 443 } else { 80 };
     let port = match authority.as_str().strip_prefix(authority.host())? {

@@ -38,7 +38,8 @@ impl QueueLimits {
     /// Choudhury and Hahne, 1998). A single busy host may use its whole limit.
     fn admits(&self, total_in_flight: usize, host_in_flight: usize) -> bool {
         let Self { connections, connections_per_host: per_host, .. } = *self;
-        let (free, others) = (connections.saturating_sub(total_in_flight), connections.saturating_sub(per_host));
+        let free = connections.saturating_sub(total_in_flight);
+        let others = connections.saturating_sub(per_host);
         host_in_flight < per_host
             && (host_in_flight == 0 || free > connections / 2 || host_in_flight * others < free * per_host)
     }
@@ -196,13 +197,16 @@ impl HostQueues {
         // An earlier attempt of the run may still be queued.
         self.forget(attempt.run.id);
         let Some(queue) = self.queues.get_mut(&destination) else { return };
-        let (token, expiry) = (attempt.run.token, attempt.expiry());
+        let token = attempt.run.token;
+        let expiry = attempt.expiry();
         self.runs.insert(attempt.run.id, QueuedRun { token, expiry });
         self.deadlines.extend(expiry.map(|(at, _)| (at, attempt.run.id)));
         let since = attempt.run.attempts.last().map_or(attempt.run.fired_at, |last| last.ended_at);
         let priority = attempt.run.priority().unwrap_or(attempt.spec.priority);
         let position = (effective_wait_start(priority, since), self.pushed);
-        let (run, token, bytes) = (attempt.run.id, attempt.run.token, attempt.spec.bytes());
+        let run = attempt.run.id;
+        let token = attempt.run.token;
+        let bytes = attempt.spec.bytes();
         let definition_fits = self.bytes + bytes <= self.limits.bytes;
         let (attempt, bytes) = if definition_fits { (Some(attempt), bytes) } else { (None, 0) };
         queue.waiting.insert(position, QueuedAttempt { run, token, attempt, bytes });
@@ -479,7 +483,8 @@ impl HostQueues {
         self.spilled.clear();
         self.runs.clear();
         self.deadlines.clear();
-        (self.queued, self.bytes) = (0, 0);
+        self.queued = 0;
+        self.bytes = 0;
     }
 }
 

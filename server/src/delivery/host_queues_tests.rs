@@ -363,14 +363,16 @@ fn attempt_is_queued_without_a_definition_that_does_not_fit() {
 
 #[test]
 fn expired_attempts_leave_the_queue() {
-    let (mut hosts, now) = (bounded(9, 1), campanile_seam::clock::instant());
+    let mut hosts = bounded(9, 1);
+    let now = campanile_seam::clock::instant();
     let after = |secs| now + Duration::from_secs(secs);
     hosts.push(at("h"), attempt(1));
     assert!(hosts.pop().is_some());
     let waiting =
         [(2, None, Some(3)), (3, Some(2), Some(3)), (4, Some(5), Some(4)), (5, Some(1), None), (6, None, None)];
     for (number, starts_by, ends_by) in waiting {
-        let (starts_by, ends_by) = (starts_by.map(after), ends_by.map(after));
+        let starts_by = starts_by.map(after);
+        let ends_by = ends_by.map(after);
         hosts.push(at("h"), Attempt { starts_by, ends_by, ..attempt(number) });
     }
     hosts.forget(run(5));

@@ -183,7 +183,8 @@ impl Dispatcher {
         let (ended, ended_inbox) = mpsc::channel(MAX_ENDED);
         let policy = NetworkPolicy::new(config.networks.clone(), replica.clone(), config.api);
         let secrets = Secrets::new(config.vault.clone(), replica.clone());
-        let (default_secret, outbound) = (config.webhook_secret.clone(), (policy, config.egress.clone()));
+        let default_secret = config.webhook_secret.clone();
+        let outbound = (policy, config.egress.clone());
         let targets = Targets::new(
             replica.clone(),
             clock.clone(),
@@ -285,7 +286,8 @@ impl Dispatcher {
         let others = self.replica.store().view().nodes()?.iter().any(|node| node.up && node.id != self.config.node);
         let timeout = if others { self.replica.stretched(SHARD_MOVE_TIMEOUT) } else { Duration::ZERO };
         let draining = Draining { owns_shards: self.owns_shards()?, deadline: self.clock.instant() + timeout };
-        let (in_flight, queued) = (self.in_flight.len(), self.queues.queued());
+        let in_flight = self.in_flight.len();
+        let queued = self.queues.queued();
         tracing::info!(in_flight, queued, owns_shards = draining.owns_shards, "draining");
         self.draining = Some(draining);
         Ok(())
@@ -495,15 +497,20 @@ impl Dispatcher {
     }
 
     fn start(&mut self, destination: Destination, attempt: Attempt) {
-        let (run, token) = (attempt.run.id, attempt.run.token);
+        let run = attempt.run.id;
+        let token = attempt.run.token;
         let (abandon, mut abandoned) = oneshot::channel();
         if let Some(earlier) = self.in_flight.insert(run, InFlight { token, destination, abandon }) {
             // An earlier attempt of the same run is obsolete, because the log has issued a higher token.
             self.queues.release(&earlier.destination);
             let _ = earlier.abandon.send(());
         }
-        let (targets, reports, ended_sender) = (self.targets.clone(), self.reports.sender(), self.ended.clone());
-        let (clock, metrics, random) = (self.clock.clone(), self.metrics.clone(), self.rng.next_u64());
+        let targets = self.targets.clone();
+        let reports = self.reports.sender();
+        let ended_sender = self.ended.clone();
+        let clock = self.clock.clone();
+        let metrics = self.metrics.clone();
+        let random = self.rng.next_u64();
         let attempt = Attempt { run: self.tracer.with_attempt_context(attempt.run), ..attempt };
         seam::spawn(async move {
             let lateness_ms = clock.now().millis_from(attempt.run.due_at).max(0);

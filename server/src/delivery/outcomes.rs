@@ -61,14 +61,17 @@ async fn run(mut inbox: mpsc::Receiver<OutcomeItem>, replica: Replica, clock: Cl
         // More outcomes accumulate while this waits for a permit.
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let size = |item: &OutcomeItem| item.error.len() + item.output.as_ref().map_or(0, |output| output.len());
-        let (mut bytes, mut items) = (size(&first), vec![first]);
+        let mut bytes = size(&first);
+        let mut items = vec![first];
         while items.len() < knob!(OutcomeItems, MAX_BATCH) && bytes < MAX_BATCH_BYTES {
             let Ok(item) = inbox.try_recv() else { break };
             bytes += size(&item);
             items.push(item);
         }
         probe_fill!("outcome lines", items.len(), knob!(OutcomeItems, MAX_BATCH));
-        let (replica, clock, metrics) = (replica.clone(), clock.clone(), metrics.clone());
+        let replica = replica.clone();
+        let clock = clock.clone();
+        let metrics = metrics.clone();
         replica.supervisor().clone().spawn("outcome-reports", async move {
             commit(items, &replica, &clock, &metrics).await;
             drop(permit);
@@ -110,7 +113,8 @@ mod tests {
     /// Starts a run of task `a` and reports its success.
     async fn report_new_run(node: &OneNode, reports: &mpsc::Sender<OutcomeItem>) -> RunId {
         let run = node.trigger("a").await;
-        let (token, result) = (node.run(run).token, Outcome::Succeeded);
+        let token = node.run(run).token;
+        let result = Outcome::Succeeded;
         reports.try_send(OutcomeItem::new(run, token, result)).unwrap();
         run
     }
@@ -119,7 +123,8 @@ mod tests {
     async fn queued_outcomes_share_one_entry() {
         let node = OneNode::start().await;
         node.put("a", webhook(Vec::new())).await;
-        let ((sender, inbox), mut runs) = (mpsc::channel(9), Vec::new());
+        let (sender, inbox) = mpsc::channel(9);
+        let mut runs = Vec::new();
         for _ in 0..5 {
             runs.push(report_new_run(&node, &sender).await);
         }
@@ -139,7 +144,8 @@ mod tests {
         let node = OneNode::start().await;
         node.put("a", webhook(Vec::new())).await;
         let run = node.trigger("a").await;
-        let (token, result) = (node.run(run).token, Outcome::Succeeded);
+        let token = node.run(run).token;
+        let result = Outcome::Succeeded;
         let item = OutcomeItem::new(run, token, result);
         let metrics = Metrics::default();
         commit(vec![item; 3], &node.replica, &node.clock, &metrics).await;

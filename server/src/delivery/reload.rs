@@ -77,7 +77,8 @@ impl Dispatcher {
 
     /// Returns a page of the live runs that have no queue, and its last id if more may follow.
     fn page(&self, after: Option<RunId>) -> Result<(Vec<Run>, Option<RunId>), StoreError> {
-        let (view, scope) = (self.replica.store().view(), RunScope::of_cluster(&[RunKind::Unqueued], Queues::All));
+        let view = self.replica.store().view();
+        let scope = RunScope::of_cluster(&[RunKind::Unqueued], Queues::All);
         let page = view.runs_in(scope, after)?.take(self.page_size).collect::<Result<Vec<_>, _>>()?;
         let last = page.last().filter(|_| page.len() == self.page_size).map(|run| run.id);
         Ok((page, last))
@@ -133,7 +134,8 @@ impl Dispatcher {
         let cached = self.specs.get(&self.replica, &self.targets, &runs, names)?;
         let mut attempts = Vec::with_capacity(runs.len());
         // Deadlines use log time, as the fire did: this node's wall clock may be wrong.
-        let (time, now) = (self.replica.store().view().time(), self.clock.instant());
+        let time = self.replica.store().view().time();
+        let now = self.clock.instant();
         for (run, cached) in runs.into_iter().zip(cached) {
             let Some((mut spec, destination, task_name)) = cached else {
                 tracing::error!(run = %run.id, task = %run.task, version = run.version, "the run's task version is missing");

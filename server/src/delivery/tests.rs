@@ -111,7 +111,8 @@ async fn ended_or_fenced_attempts_are_dropped_with_their_reports() {
         dispatcher
     };
     for (then, is_sent) in [(ended(1), false), (ended(2), true), (fenced(1), false), (fenced(2), true)] {
-        let (mut dispatcher, description) = (serving(), format!("{then:?}"));
+        let mut dispatcher = serving();
+        let description = format!("{then:?}");
         send_effects(&mut dispatcher, vec![ready(), then]);
         assert_eq!(dispatcher.queues.pop().is_some(), is_sent, "{description}");
     }
@@ -194,7 +195,9 @@ async fn quotas_are_refreshed_periodically_and_strain_is_reported() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     let run = node.run(node.trigger("a").await);
-    let (mut dispatcher, now, hour) = (dispatcher(&node), node.clock.instant(), Duration::from_secs(3600));
+    let mut dispatcher = dispatcher(&node);
+    let now = node.clock.instant();
+    let hour = Duration::from_secs(3600);
     for (read_at, refreshes) in [(now + hour, false), (now - hour, true)] {
         dispatcher.quotas_read_at = Some(read_at);
         dispatcher.refresh_quotas().unwrap();
@@ -220,16 +223,21 @@ async fn attempt_has_the_runs_payload_and_remaining_deadline() {
     let node = OneNode::start().await;
     node.put("a", TaskSpec { deadline: Some(Millis::from_secs(30)), ..webhook(Vec::new()) }).await;
     let payload = Some(Json::from_value(&"given".into()));
-    let (namespace, what, carried) = ("default".into(), RunSource::Task("a".into()), RunContext::default());
+    let namespace = "default".into();
+    let what = RunSource::Task("a".into());
+    let carried = RunContext::default();
     let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None, options: None };
     let reply = node.write(Command::StartRun(Box::new(start))).await;
     let Reply::Run(started) = reply else { panic!("{reply:?}") };
     node.clock.shift(10_000);
     node.put("b", webhook(Vec::new())).await;
-    let (mut dispatcher, before) = (dispatcher(&node), node.clock.instant());
+    let mut dispatcher = dispatcher(&node);
+    let before = node.clock.instant();
     dispatcher.queue(vec![node.run(started.run)]).unwrap();
-    let (after, (_, attempt)) = (node.clock.instant(), next(&mut dispatcher));
-    let (ends_by, left) = (attempt.ends_by.expect("it has a deadline"), Duration::from_secs(20));
+    let after = node.clock.instant();
+    let (_, attempt) = next(&mut dispatcher);
+    let ends_by = attempt.ends_by.expect("it has a deadline");
+    let left = Duration::from_secs(20);
     assert!(before + left <= ends_by && ends_by <= after + left);
     assert_eq!(attempt.spec.payload, payload);
     node.stop().await;
@@ -262,7 +270,8 @@ async fn effects_queue_only_this_incarnations_attempts() {
     let node = OneNode::start().await;
     node.put("a", webhook(Vec::new())).await;
     let run = node.run(node.trigger("a").await);
-    let (before, after) = (Some(Token(run.token.0 - 1)), Some(Token(run.token.0 + 1)));
+    let before = Some(Token(run.token.0 - 1));
+    let after = Some(Token(run.token.0 + 1));
     for (fence, owner, queued) in [(before, 1, 1), (after, 1, 0), (before, 2, 0), (None, 1, 0)] {
         let mut dispatcher = dispatcher(&node);
         dispatcher.fence = fence;
@@ -280,7 +289,8 @@ async fn queued_attempts_are_reloaded_after_key_rotation() {
     let mut dispatcher = dispatcher(&node);
     let vault = dispatcher.config.vault.clone();
     vault.replace(vault_keys("a", &[("a", 1)])).unwrap();
-    (dispatcher.key_generation, dispatcher.fence) = (vault.generation(), Some(Token(0)));
+    dispatcher.key_generation = vault.generation();
+    dispatcher.fence = Some(Token(0));
     let old = vault.seal("hush");
     let http = HttpTarget { signing_secret: Some(old.clone()), ..HttpTarget::new("http://127.0.0.1:9/") };
     let task = node.put("a", TaskSpec::plain(Vec::new(), Target::Http(http))).await;
@@ -312,7 +322,8 @@ async fn spilled_attempts_are_reloaded_and_sent_once() {
     let mut dispatcher = dispatcher(&node);
     let bounds =
         QueueLimits { connections: 99, connections_per_host: 99, queue: 99, queue_per_destination: 2, bytes: 999 };
-    (dispatcher.queues, dispatcher.fence) = (HostQueues::new(bounds), Some(Token(0)));
+    dispatcher.queues = HostQueues::new(bounds);
+    dispatcher.fence = Some(Token(0));
     dispatcher.queue(runs.clone()).unwrap();
     assert_eq!(dispatcher.queues.queued(), 4, "two for each receiver");
     let mut sent = Vec::new();
@@ -337,7 +348,8 @@ async fn deferred_definition_is_read_when_the_attempt_is_popped() {
     let [ended, first, second] = [node.trigger("a").await, node.trigger("a").await, node.trigger("a").await];
     let mut dispatcher = dispatcher(&node);
     let bounds = QueueLimits { connections: 9, connections_per_host: 9, queue: 9, queue_per_destination: 9, bytes: 0 };
-    (dispatcher.queues, dispatcher.fence) = (HostQueues::new(bounds), Some(Token(0)));
+    dispatcher.queues = HostQueues::new(bounds);
+    dispatcher.fence = Some(Token(0));
     dispatcher.queue([ended, first, second].map(|run| node.run(run)).into()).unwrap();
     node.end(ended, Outcome::Succeeded).await;
     let (destination, waiting) = dispatcher.queues.pop().expect("no effect has announced the end");
@@ -383,7 +395,8 @@ async fn reload_reads_every_page() {
     for page_size in [1, 2, 5, 9] {
         let serving = || {
             let mut dispatcher = dispatcher(&node);
-            (dispatcher.page_size, dispatcher.fence) = (page_size, Some(Token(0)));
+            dispatcher.page_size = page_size;
+            dispatcher.fence = Some(Token(0));
             dispatcher
         };
         let mut dispatcher = serving();

@@ -80,7 +80,8 @@ pub(super) fn strip_brackets(host: &str) -> &str {
 
 /// Returns a URL's port, or its scheme's default. `None` if the port is invalid.
 pub(super) fn port(uri: &Uri) -> Option<u16> {
-    let (authority, host) = (uri.authority()?.as_str(), uri.host()?);
+    let authority = uri.authority()?.as_str();
+    let host = uri.host()?;
     let after = authority.rsplit('@').next()?.strip_prefix(host)?;
     match after.strip_prefix(':') {
         Some(port) => port.parse().ok().filter(|port| *port > 0),

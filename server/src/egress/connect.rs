@@ -103,7 +103,8 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 impl ReceiverStream {
     fn new(io: impl Io + 'static, open: &OpenCount) -> Self {
-        let (reuse, status) = (ReuseState::default(), RawStatus::default());
+        let reuse = ReuseState::default();
+        let status = RawStatus::default();
         Self { io: Box::new(io), is_proxied: false, received: 0, reuse, status, _open_guard: open.track() }
     }
 }
@@ -230,7 +231,8 @@ impl Connector {
 /// Connects to the first allowed address of a host that accepts. Reports a denial only if every address is denied,
 /// because an allowed address that is down now may work later.
 async fn connect_first(policy: &NetworkPolicy, host: &str, addresses: Vec<SocketAddr>) -> io::Result<seam::Stream> {
-    let (mut denied, mut failed) = (None, None);
+    let mut denied = None;
+    let mut failed = None;
     for to in addresses {
         if let Some(why) = policy.denial(to).await {
             denied = Some(io::Error::other(why));
@@ -406,7 +408,8 @@ mod tests {
 
         // Responses arrive in chunks of 8 bytes.
         let (near, mut far) = tokio::io::duplex(8);
-        let (mut stream, mut read) = (ReceiverStream::new(near, &OpenCount::default()), [0; 12]);
+        let mut stream = ReceiverStream::new(near, &OpenCount::default());
+        let mut read = [0; 12];
         for (request, is_reused) in [(b"a", false), (b"b", true)] {
             stream.write_all(request).await.unwrap();
             assert_eq!((far.read_u8().await.unwrap(), stream.reuse.is_unanswered()), (request[0], is_reused));
@@ -481,7 +484,8 @@ mod tests {
         let (cert, key) = issue("localhost");
         let files =
             TlsFiles { cert: file("cert", &cert), key: file("key", &key), ca: Some(file("ca", &ca)), are_mutual: true };
-        let (tls, listener) = (Tls::load(files).unwrap(), Arc::new(seam::Listener::bind("127.0.0.1:0").await.unwrap()));
+        let tls = Tls::load(files).unwrap();
+        let listener = Arc::new(seam::Listener::bind("127.0.0.1:0").await.unwrap());
         let address = listener.local_addr().unwrap();
         seam::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {

@@ -111,7 +111,8 @@ impl NetworkPolicy {
     /// Creates a node's policy. `api` is the address that its API listens on.
     pub fn new(networks: Networks, replica: Replica, api: Option<SocketAddr>) -> Self {
         let listen_addresses = api.into_iter().chain([replica.peer_addr()]).collect();
-        let (networks, node_addresses) = (Arc::new(networks), Arc::default());
+        let networks = Arc::new(networks);
+        let node_addresses = Arc::default();
         Self {
             networks,
             namespace_rules: None,
@@ -125,7 +126,8 @@ impl NetworkPolicy {
     /// Creates a policy that knows no cluster nodes.
     #[cfg(test)]
     pub fn standalone(networks: Networks) -> Self {
-        let (networks, node_addresses) = (Arc::new(networks), Arc::default());
+        let networks = Arc::new(networks);
+        let node_addresses = Arc::default();
         Self {
             networks,
             namespace_rules: None,
@@ -270,7 +272,8 @@ fn embedded_ipv4(address: IpAddr) -> Option<IpAddr> {
         | [0, 0, 0, 0, 0 | 0xffff, 0, high, low] => (high, low),
         _ => return None,
     };
-    let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+    let [a, b] = high.to_be_bytes();
+    let [c, d] = low.to_be_bytes();
     (!address.is_loopback()).then(|| Ipv4Addr::new(a, b, c, d).into())
 }
 
@@ -426,7 +429,8 @@ mod tests {
             proxy: None,
         };
         let defaults = NetworkPolicy::standalone(networks);
-        let (with_rules, privileged) = (defaults.with_rules(&rules, false), defaults.with_rules(&rules, true));
+        let with_rules = defaults.with_rules(&rules, false);
+        let privileged = defaults.with_rules(&rules, true);
         let refuses =
             |policy: &NetworkPolicy, to: &str| refused(policy, SocketAddr::new(to.parse().unwrap(), 80)).is_some();
         for (to, denied_by_default, denied_by_rules) in [

@@ -173,7 +173,8 @@ fn encode_subject(mut subject: &str) -> String {
 
 /// Encodes a line as quoted-printable. No line of the result starts with a dot, which could end the mail.
 fn encode_line(line: &str) -> String {
-    let (mut encoded, mut column) = (String::new(), 0);
+    let mut encoded = String::new();
+    let mut column = 0;
     for (position, byte) in line.bytes().enumerate() {
         if column >= LINE_BYTES {
             encoded.push_str("=\r\n");

@@ -83,7 +83,8 @@ fn with_decoded_json(mut event: CloudEvent) -> CloudEvent {
         check(without_bom(&bytes), EVENT_DEPTH - 1).ok()?.as_str().parse::<Json>().ok()
     };
     if let Some(json) = event.is_base64.then(decode).flatten() {
-        (event.data, event.is_base64) = (Some(json), false);
+        event.data = Some(json);
+        event.is_base64 = false;
     }
     event
 }

@@ -4,7 +4,8 @@ use campanile_model::{HookCounts, SourceRow, Timestamp};
 
 /// Describes a source's latest gap, if it was after `since`.
 pub fn gap(source: &SourceRow, since: Timestamp) -> Option<String> {
-    let (details, last) = (&source.details, source.details.gaps.last().filter(|last| last.at > since)?);
+    let details = &source.details;
+    let last = source.details.gaps.last().filter(|last| last.at > since)?;
     let count = last.messages.map(|count| format!(" of {count} messages")).unwrap_or_default();
     let earlier = if details.gap_count > 1 { format!(" (one of {} gaps)", details.gap_count) } else { String::new() };
     Some(format!("it had a gap{count} at {}{earlier}: {}", last.at, last.detail))

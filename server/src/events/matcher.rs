@@ -34,7 +34,8 @@ pub struct Matcher {
 
 impl Matcher {
     pub fn new(engine: Engine, view: View, namespace: &str) -> Self {
-        let (namespace, templates) = (namespace.to_owned(), BTreeMap::new());
+        let namespace = namespace.to_owned();
+        let templates = BTreeMap::new();
         Self {
             engine,
             view,
@@ -58,8 +59,11 @@ impl Matcher {
 
     /// Matches from the inbox's cursor on, until the proposal is full. Always makes progress.
     pub fn next_step(&mut self, inbox: Inbox) -> StoreResult<EventStep> {
-        let (view, max, mut events) = (self.view.clone(), knob!(EventStep, EVENT_STEP), Vec::new());
-        let (mut after, mut by_type) = (inbox.cursor.after, BTreeMap::<String, Rc<Candidates>>::new());
+        let view = self.view.clone();
+        let max = knob!(EventStep, EVENT_STEP);
+        let mut events = Vec::new();
+        let mut after = inbox.cursor.after;
+        let mut by_type = BTreeMap::<String, Rc<Candidates>>::new();
         for row in view.events(&self.namespace, inbox.cursor.event..inbox.next, false).take(max) {
             let (number, stored) = row?;
             let kind = &stored.event.kind;
@@ -89,7 +93,8 @@ impl Matcher {
         candidates: &Candidates,
         max: usize,
     ) -> StoreResult<EventMatches> {
-        let (mut result, mut event) = (EventMatches::default(), EventScope { stored, scope: None });
+        let mut result = EventMatches::default();
+        let mut event = EventScope { stored, scope: None };
         for (position, (candidate, rows)) in candidates.iter().enumerate() {
             let matched = match (candidate, rows.first()) {
                 // An event for which `match` raises an error is not the one that anything waits for.
@@ -109,7 +114,8 @@ impl Matcher {
                 },
             };
             self.bytes += if let Some(Match::Error(error)) = &matched { error.len() } else { 0 };
-            (self.candidates, self.matches) = (self.candidates + 1, self.matches + usize::from(matched.is_some()));
+            self.candidates = self.candidates + 1;
+            self.matches = self.matches + usize::from(matched.is_some());
             result.matches.extend(matched.map(|matched| (*candidate, matched)));
             if position + 1 < candidates.len() && (self.is_full() || position + 1 == max) {
                 result.stopped_at = Some(*candidate);
@@ -134,8 +140,9 @@ impl Matcher {
         if stored.late.is_none() && later_than.is_none() && before <= number {
             return Ok(None);
         }
-        let (view, namespace, mut withdrawals) =
-            (self.view.clone(), self.namespace.clone(), std::mem::take(&mut self.withdrawals));
+        let view = self.view.clone();
+        let namespace = self.namespace.clone();
+        let mut withdrawals = std::mem::take(&mut self.withdrawals);
         let found =
             self.find(&mut withdrawals, &Wanted { wait, key: *key, sent_from, later_than, own, before, taken: &[] });
         self.withdrawals = withdrawals;
@@ -167,7 +174,9 @@ impl Matcher {
 
     /// Searches the events that were accepted earlier.
     pub fn find(&mut self, searched: &mut Withdrawals, wanted: &Wanted<'_>) -> StoreResult<Found> {
-        let (view, namespace, matcher) = (self.view.clone(), self.namespace.clone(), wanted.wait.matcher.as_deref());
+        let view = self.view.clone();
+        let namespace = self.namespace.clone();
+        let matcher = wanted.wait.matcher.as_deref();
         let key_of = |stored: &StoredEvent| self.keys(&mut EventScope { stored, scope: None }, matcher).ok();
         searched.find((&view, &namespace), wanted, key_of)
     }

@@ -106,8 +106,8 @@ fn with_extensions(mut event: CloudEvent, message: &Message, headers: &[(String,
             None => extensions.push((name, value.into())),
         }
     }
-    let (mut room, mut left_out) =
-        (limits::EVENT_ATTRIBUTE_BYTES.saturating_sub(event.attribute_bytes() + RESERVED_BYTES), 0);
+    let mut room = limits::EVENT_ATTRIBUTE_BYTES.saturating_sub(event.attribute_bytes() + RESERVED_BYTES);
+    let mut left_out = 0;
     for (name, value) in extensions {
         let value = Json::from_value(&value);
         match room.checked_sub(name.len() + value.len()) {

@@ -80,8 +80,8 @@ impl Withdrawals {
         wanted: &Wanted<'_>,
         mut key_of: impl FnMut(&StoredEvent) -> Option<(EventKey, Option<EventKey>)>,
     ) -> StoreResult<Found> {
-        let (remembered, before) =
-            (self.by_listener.values().map(|scanned| scanned.latest.len()).sum::<usize>(), wanted.before);
+        let remembered = self.by_listener.values().map(|scanned| scanned.latest.len()).sum::<usize>();
+        let before = wanted.before;
         let fresh = || Scanned { numbers: before..before, ..Scanned::default() };
         let Scanned { numbers, latest, latest_time } =
             self.by_listener.entry(ListenerId::of(wanted.wait)).or_insert_with(fresh);
@@ -114,7 +114,8 @@ impl Withdrawals {
         let mut has_room = true;
         for row in view.events(namespace, numbers.end..before, false) {
             let (number, stored) = row?;
-            (has_room, numbers.end) = (add(number, &stored), number + 1);
+            has_room = add(number, &stored);
+            numbers.end = number + 1;
             if !has_room {
                 return Ok(Found::TooMany);
             }
@@ -124,7 +125,8 @@ impl Withdrawals {
             if stored.accepted_at < searched_from || !has_room {
                 break;
             }
-            (has_room, numbers.start) = (add(number, &stored), number);
+            has_room = add(number, &stored);
+            numbers.start = number;
         }
         let (own, late) = wanted.own;
         let withdraws = |source: Option<LogPosition>, (sent_by, number, is_exact): (Timestamp, u64, bool)| {

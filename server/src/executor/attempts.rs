@@ -284,8 +284,11 @@ impl Backends {
         target: &campanile_model::PluginTarget,
         deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Ended> {
-        let (plugins, view, plugin) = (self.plugins.clone(), service.view(), (namespace.to_owned(), target.clone()));
-        let (input, env) = (runner::input(claimed.payload.as_ref()), variables(service, claimed));
+        let plugins = self.plugins.clone();
+        let view = service.view();
+        let plugin = (namespace.to_owned(), target.clone());
+        let input = runner::input(claimed.payload.as_ref());
+        let env = variables(service, claimed);
         let call = |mut context: HandlerContext, _| async move {
             let printed = tokio::select! {
                 biased;
@@ -329,7 +332,8 @@ impl Backends {
             _ => released.get().cloned().map(Ended::from).or_else(|| Ended::delayed_by(error)),
         };
         let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
-        let (own_name, payload) = (name.to_owned(), claimed.payload.clone());
+        let own_name = name.to_owned();
+        let payload = claimed.payload.clone();
         // Call the handler inside the future: its synchronous part can panic or block too.
         let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind().instrument(span);
         let (result_tx, mut result_rx) = oneshot::channel();
@@ -353,7 +357,8 @@ impl Backends {
             }
         });
         let clock = &self.clock;
-        let (mut abort_tx, mut end_by) = (Some(abort_tx), clock.instant() + claimed.spec.timeout.to_std());
+        let mut abort_tx = Some(abort_tx);
+        let mut end_by = clock.instant() + claimed.spec.timeout.to_std();
         // The completion to report, once the handler has been asked to stop.
         let mut stop_result: Option<Ended> = None;
         loop {
@@ -414,7 +419,8 @@ async fn lease_expired(mut deadline: watch::Receiver<AttemptDeadline>, clock: Cl
 }
 
 fn program(service: &Service, claimed: &LocalRun, exec: &ExecTarget) -> Program {
-    let (input, run_env) = (runner::input(claimed.payload.as_ref()), variables(service, claimed));
+    let input = runner::input(claimed.payload.as_ref());
+    let run_env = variables(service, claimed);
     Program { exec: exec.clone(), input, run_env, timeout: claimed.spec.timeout, grace: limits::STOP_WITHIN }
 }
 

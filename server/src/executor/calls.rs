@@ -27,7 +27,8 @@ pub(super) async fn retry_if_unknown<T, F>(clock: &Clock, until: Instant, call: 
 where
     F: Future<Output = ServiceResult<T>>,
 {
-    let (mut timeout, mut may_be_lost) = (CALL_TIMEOUT, false);
+    let mut timeout = CALL_TIMEOUT;
+    let mut may_be_lost = false;
     loop {
         let result = with_timeout(timeout, call()).await;
         may_be_lost |= matches!(&result, Err(ServiceError(rejection)) if rejection.code == Code::OutcomeUnknown);

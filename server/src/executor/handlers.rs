@@ -52,7 +52,10 @@ impl HandlerContext {
     pub fn alone(task: &str, scheduled_at: Timestamp) -> (Self, watch::Sender<bool>) {
         let (cancel_tx, cancel_rx) = watch::channel(false);
         let occurrence = OccurrenceId { task: TaskId(1), scheduled_at, origin: Origin::Schedule };
-        let (run, task, attempt, token) = (RunId(1), task.to_owned(), 1, Token(1));
+        let run = RunId(1);
+        let task = task.to_owned();
+        let attempt = 1;
+        let token = Token(1);
         (
             Self {
                 run,

@@ -264,7 +264,8 @@ impl Executor {
     /// reported. Attempts that take too long are asked to stop, so that other nodes can take over at once.
     pub async fn run(mut self, mut drain: Drain) -> Result<(), StoreError> {
         self.scan_queues()?;
-        let (mut draining, backends) = (false, self.backends.clone());
+        let mut draining = false;
+        let backends = self.backends.clone();
         let mut shutdown = drain.clone();
         while !draining || !self.running.is_empty() || !self.calls.is_empty() {
             // A removed node must not register again: it would stay in the tables as a worker that does nothing.
@@ -422,7 +423,8 @@ impl Executor {
             about: info,
         };
         self.claiming.insert(queue.clone(), max);
-        let (service, sent_at) = (self.service.clone(), self.clock.instant());
+        let service = self.service.clone();
+        let sent_at = self.clock.instant();
         self.calls.push(Box::pin(async move {
             let until = sent_at + claim.lease.to_std();
             // Count the lease from the first try, however often the claim is retried: no lease can have started
@@ -490,7 +492,8 @@ impl Executor {
         for (namespace, items) in by_namespace {
             let runs: Vec<_> = items.iter().map(|item| (item.run, item.token)).collect();
             self.reporting.extend(runs.iter().map(|(run, _)| *run));
-            let (service, worker) = (self.service.clone(), self.worker(namespace));
+            let service = self.service.clone();
+            let worker = self.worker(namespace);
             self.calls.push(Box::pin(async move {
                 // A rejected item means that another node holds the run by now, or that it has ended in another way.
                 let result =
@@ -552,7 +555,8 @@ impl Executor {
     /// Returns how many runs wait in a queue for any node, and how many for this node only. A read error counts as
     /// zero: the next scan reports it.
     fn waiting(&self, (namespace, queue): &QueueName) -> (u64, u64) {
-        let (view, private) = (self.service.view(), private_queue(queue, &self.worker(namespace).name));
+        let view = self.service.view();
+        let private = private_queue(queue, &self.worker(namespace).name);
         let waiting = |queue: &str| view.queue(namespace, queue).ok().flatten().map_or(0, |row| row.waiting);
         (waiting(queue), waiting(&private))
     }
@@ -577,7 +581,8 @@ impl Executor {
     }
 
     fn start(&mut self, namespace: &str, claimed: LocalRun, sent_at: Instant) {
-        let (run, token) = (claimed.run.id, claimed.run.token);
+        let run = claimed.run.id;
+        let token = claimed.run.token;
         let expires_in = claimed.lease_duration.to_std();
         let until = if planted!(CommandsOutlive) { sent_at + expires_in * 60 } else { sent_at + expires_in };
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
@@ -593,7 +598,8 @@ impl Executor {
         if self.shutting_down {
             return;
         }
-        let (backends, results_tx) = (self.backends.clone(), self.results_tx.clone());
+        let backends = self.backends.clone();
+        let results_tx = self.results_tx.clone();
         let service = self.service.clone();
         seam::spawn(async move {
             let work = async {

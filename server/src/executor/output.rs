@@ -234,7 +234,8 @@ impl Logs {
     }
 
     pub fn begin(&self, run: RunId, attempt: u32) -> Arc<LiveLog> {
-        let (log, redactor) = (Mutex::new(Log { attempt, ..Log::default() }), Mutex::default());
+        let log = Mutex::new(Log { attempt, ..Log::default() });
+        let redactor = Mutex::default();
         let live = Arc::new(LiveLog { log, redactor, read: AtomicU64::new(0), updates: watch::Sender::new(0) });
         lock(&self.0.live).insert(run, live.clone());
         live

@@ -55,7 +55,8 @@ impl Executor {
 
     /// Rebuilds the set of served queues from the tables, and schedules claims where runs wait.
     pub(super) fn scan_queues(&mut self) -> Result<(), StoreError> {
-        let (now, view) = (self.clock.instant(), self.service.view());
+        let now = self.clock.instant();
+        let view = self.service.view();
         self.served.clear();
         for namespace in view.namespaces()?.into_keys() {
             // The log may still list queues that this node served before it restarted.
@@ -127,7 +128,8 @@ impl Executor {
 
     /// Returns the labels of the other live nodes that run commands.
     pub(super) fn other_exec_nodes(&self, namespace: &str) -> Vec<Labels> {
-        let (view, now) = (self.service.view(), self.clock.now());
+        let view = self.service.view();
+        let now = self.clock.now();
         let labels_of = |node: NodeId| {
             let worker = WorkerName { namespace: namespace.to_owned(), name: node_worker(node) };
             let row = view.worker(&worker).ok()?.filter(|row| row.is_present(now))?;

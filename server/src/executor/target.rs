@@ -14,7 +14,8 @@ pub(super) fn filled_target(
     claimed: &LocalRun,
 ) -> Result<(Target, Vec<String>), FillError> {
     let LocalRun { run, spec, task, payload, .. } = claimed;
-    let (mut target, mut hidden) = (spec.target.clone(), Vec::new());
+    let mut target = spec.target.clone();
+    let mut hidden = Vec::new();
     let values =
         target.has_templates().then(|| Values::new(spec, (namespace, task), payload.as_ref(), run.scheduled_for()));
     match (&mut target, &values) {

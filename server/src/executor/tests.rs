@@ -26,7 +26,8 @@ async fn repeated_claim_id_returns_the_same_runs() {
     let node = OneNode::start().await;
     node.put("a", TaskSpec::plain(Vec::new(), Target::Handler(HandlerTarget::new("h")))).await;
     let run = node.trigger("a").await;
-    let (mut executor, queue) = (executor(&node), format!("{HANDLER_QUEUE}h"));
+    let mut executor = executor(&node);
+    let queue = format!("{HANDLER_QUEUE}h");
     executor.claim(("default".to_owned(), queue.clone()), 1);
     let Some(CallResult::Claim { result, .. }) = executor.calls.next().await else { panic!("expected a claim result") };
     let claimed = |result: ServiceResult<(Vec<LocalRun>, Option<Millis>)>| -> Vec<(RunId, Token)> {
@@ -36,7 +37,9 @@ async fn repeated_claim_id_returns_the_same_runs() {
     assert_eq!(first.iter().map(|(run, _)| *run).collect::<Vec<_>>(), [run]);
     let worker = executor.worker("default");
     let row = node.replica.store().view().worker(&worker).expect("a disk").expect("the worker has claimed");
-    let (id, queues, info) = (row.claims.last().cloned(), vec![queue], AboutWorker::default());
+    let id = row.claims.last().cloned();
+    let queues = vec![queue];
+    let info = AboutWorker::default();
     let retry_at = Claim { worker, id, queues, max: 1, lease: LEASE, about: info, confirm: false, ahead: 0 };
     assert_eq!(claimed(executor.service.claim_local(retry_at).await), first);
     node.stop().await;
@@ -57,8 +60,9 @@ async fn pending_heartbeat_does_not_block_other_namespaces() {
     let mut executor = executor(&node);
     let next_heartbeat = executor.clock.instant();
     for (run, namespace) in [(1, "a"), (2, "b")] {
-        let (namespace, token, deadline) =
-            (namespace.to_owned(), Token(run), watch::channel(AttemptDeadline::new(next_heartbeat)).0);
+        let namespace = namespace.to_owned();
+        let token = Token(run);
+        let deadline = watch::channel(AttemptDeadline::new(next_heartbeat)).0;
         let running = ActiveRun {
             namespace,
             token,
@@ -81,7 +85,10 @@ fn heartbeat_response_renews_or_stops_the_attempt() {
     let secs = Duration::from_secs;
     let respond = |holding: Holding, expires_in: Option<u64>| {
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(sent_at + secs(6)));
-        let (namespace, token, slot, completion) = (String::new(), Token(1), SlotKind::Command, None);
+        let namespace = String::new();
+        let token = Token(1);
+        let slot = SlotKind::Command;
+        let completion = None;
         let mut running =
             ActiveRun { namespace, token, queue: String::new(), slot, next_heartbeat: sent_at, deadline, completion };
         let by = (holding != Holding::Ok).then_some(sent_at + secs(30));

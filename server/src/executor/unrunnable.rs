@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn a_declined_run_goes_elsewhere_and_the_node_yields_for_a_while() {
-        let (unrunnable, now) = (Unrunnable::default(), campanile_seam::clock::instant());
+        let unrunnable = Unrunnable::default();
+        let now = campanile_seam::clock::instant();
         assert!(!unrunnable.failed_recently(now));
         let completion = unrunnable.decline("there is no such program".into(), now);
         assert!(matches!(completion, Completion::Failed { retry: RetryAsked::Elsewhere, .. }));

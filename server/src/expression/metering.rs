@@ -76,7 +76,8 @@ impl Meter {
             }
             Ok(CowVal::Owned(super::values::object(std::iter::empty()).try_into()?))
         });
-        let (meter, patterns) = (self.clone(), Patterns::default());
+        let meter = self.clone();
+        let patterns = Patterns::default();
         let own: Function = Box::new(move |call| {
             let args = call.args.iter().map(|arg| Value::try_from(arg.as_ref())).collect::<Result<Vec<_>, _>>()?;
             let [Value::String(name), args @ ..] = &args[..] else {
@@ -126,7 +127,8 @@ fn arithmetic<'a, 'b>(call: &mut FunctionContext<'a, 'b>) -> Result<CowVal<'a, '
             }
         }
     }
-    let (operator, right) = (operator.downcast_ref::<CelString>().map_or("", CelString::inner), right.as_ref());
+    let operator = operator.downcast_ref::<CelString>().map_or("", CelString::inner);
+    let right = right.as_ref();
     let result = match operator {
         operators::ADD => left.as_adder().map(|left| left.add(right).map(CowVal::into_owned)),
         operators::SUBSTRACT => left.as_subtractor().map(|left| left.sub(right).map(CowVal::into_owned)),

@@ -95,7 +95,8 @@ pub struct Expression {
 impl Expression {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > limits::EXPRESSION_BYTES {
-            let (length, max) = (text.len(), limits::EXPRESSION_BYTES);
+            let length = text.len();
+            let max = limits::EXPRESSION_BYTES;
             return Err(format!("the expression is too long: it has {length} bytes, and the limit is {max}"));
         }
         if bracket_depth(text) > limits::EXPRESSION_DEPTH {
@@ -134,7 +135,10 @@ fn too_deep() -> String {
 
 /// Returns how deeply brackets are nested outside strings. Parentheses leave no trace in the parsed tree.
 fn bracket_depth(text: &str) -> usize {
-    let (mut depth, mut deepest, mut quote, mut chars) = (0usize, 0, None, text.chars());
+    let mut depth = 0usize;
+    let mut deepest = 0;
+    let mut quote = None;
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match (quote, c) {
             (Some(_), '\\') => _ = chars.next(),

@@ -49,7 +49,8 @@ impl Pattern {
 
 /// Spells out `\d`, `\w` and `\s`, which RE2 limits to ASCII.
 fn with_ascii_classes(pattern: &str) -> String {
-    let (mut ascii, mut chars) = (String::new(), pattern.chars());
+    let mut ascii = String::new();
+    let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         match (c, if c == '\\' { chars.next() } else { None }) {
             (_, Some(class @ ('d' | 'w' | 's' | 'D' | 'W' | 'S'))) => {

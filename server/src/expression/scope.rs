@@ -47,7 +47,8 @@ pub struct Scope {
 impl Scope {
     /// Creates a scope in which `steps` has these entries.
     pub fn new(engine: &Engine, steps: BTreeMap<String, Json>) -> Self {
-        let (mut context, meter) = (Context::with_env(engine.0.clone()), Meter::default());
+        let mut context = Context::with_env(engine.0.clone());
+        let meter = Meter::default();
         meter.install(&mut context);
         let (variables, converted, constants) = Default::default();
         Self { variables, steps, context, converted, constants, meter, cost: 0 }

@@ -53,7 +53,8 @@ pub(super) fn to_json(value: &Value) -> Result<JsonValue, String> {
         Value::Bytes(bytes) => base64::engine::general_purpose::STANDARD.encode(&**bytes).into(),
         Value::Timestamp(time) => time.to_utc().to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true).into(),
         Value::Duration(duration) => {
-            let (sign, length) = (if duration < &chrono::TimeDelta::zero() { "-" } else { "" }, duration.abs());
+            let sign = if duration < &chrono::TimeDelta::zero() { "-" } else { "" };
+            let length = duration.abs();
             let seconds = format!("{}.{:09}", length.num_seconds(), length.subsec_nanos());
             format!("{sign}{}s", seconds.trim_end_matches('0').trim_end_matches('.')).into()
         }

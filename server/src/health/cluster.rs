@@ -140,7 +140,8 @@ mod tests {
                 "version": "", "level": 1, "nodes": nodes, "tasks": 0, "live_runs": 0});
             check_auth(&serde_json::from_value(cluster).unwrap()).map(|finding| (finding.severity, finding.node))
         };
-        let (yes, no) = (Some(true), Some(false));
+        let yes = Some(true);
+        let no = Some(false);
         assert_eq!(check([yes, None, no]), Some((crate::health::Severity::Problem, Some(NodeId(3)))));
         assert_eq!(check([no, no, no]), None, "no node has authentication on");
         assert_eq!(check([None, None, no]), None, "no node is known to have authentication on");

@@ -14,7 +14,8 @@ const DEFAULT_RENEWAL_MARGIN: Millis = Millis::from_days(30);
 
 /// Returns the findings from a node's metrics.
 pub fn check_metrics(node: NodeId, metrics: &str, now: Timestamp) -> Vec<Finding> {
-    let (id, mut findings) = (Some(node), Vec::new());
+    let id = Some(node);
+    let mut findings = Vec::new();
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
         let Some((name, value)) = line.rsplit_once(' ') else { continue };
         let (Some(name), Ok(value)) = (name.strip_prefix("campanile_"), value.parse::<f64>()) else { continue };

@@ -11,7 +11,8 @@ pub fn check_zones(cluster: &ClusterView) -> Vec<Finding> {
     let voters: Vec<_> = cluster.nodes.iter().filter(|node| node.role != Role::Learner).collect();
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     voters.iter().filter_map(|node| node.zone.as_deref()).for_each(|zone| *zones.entry(zone).or_default() += 1);
-    let (mut findings, total) = (Vec::new(), voters.len());
+    let mut findings = Vec::new();
+    let total = voters.len();
     for (zone, count) in zones.iter().filter(|(_, count)| total > 1 && total - **count <= total / 2) {
         let message = format!("the loss of zone {zone} would take the majority: it has {count} of the {total} voters");
         findings.push(warning(None, message));

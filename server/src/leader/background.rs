@@ -38,13 +38,16 @@ async fn work_as_leader(replica: &Replica, clock: &Clock, plans: &Arc<PlanCache>
     let mut turn = 0_usize;
     loop {
         while effects.next().now_or_never().flatten().is_some() {}
-        let (view, now) = (replica.store().view(), clock.now());
+        let view = replica.store().view();
+        let now = clock.now();
         let (mut commands, next_due) = due_backfills(&view, now)?;
         let mut rearms = view.pending_rearms()?;
         if !rearms.is_empty() {
             // Calendars take turns, so that one that keeps changing does not hold up the others.
             turn = turn.wrapping_add(1);
-            let (pending, view, plans) = (rearms.swap_remove(turn % rearms.len()), view.clone(), plans.clone());
+            let pending = rearms.swap_remove(turn % rearms.len());
+            let view = view.clone();
+            let plans = plans.clone();
             commands.push(seam::run_blocking(move || rearm_step(&view, &plans, pending)).await??);
         }
         if view.has_runs_to_index()? || view.has_approvals_to_index()? || view.has_sets_to_fill()? {
@@ -69,7 +72,8 @@ async fn work_as_leader(replica: &Replica, clock: &Clock, plans: &Arc<PlanCache>
 fn due_backfills(view: &View, now: Timestamp) -> StoreResult<(Vec<Command>, Option<Millis>)> {
     let mut timers = view.backfill_timers()?;
     timers.sort_by_key(|timer| timer.next_micros);
-    let (mut steps, mut delay) = (Vec::new(), (!timers.is_empty()).then_some(POLL_INTERVAL));
+    let mut steps = Vec::new();
+    let mut delay = (!timers.is_empty()).then_some(POLL_INTERVAL);
     for timer in timers {
         if timer.due_at() > now {
             delay = Some(timer.due_at().since(now).min(POLL_INTERVAL));
@@ -96,6 +100,7 @@ fn rearm_step(view: &View, plans: &PlanCache, pending: PendingRearm) -> StoreRes
             Err(PlanError::Compile { .. } | PlanError::Missing { .. }) => {}
         }
     }
-    let (revision, after) = (view.calendar_change(&namespace)?.revision, tasks.get(batch - 1).copied());
+    let revision = view.calendar_change(&namespace)?.revision;
+    let after = tasks.get(batch - 1).copied();
     Ok(Command::RearmTasks { namespace, calendar, revision, items, after })
 }

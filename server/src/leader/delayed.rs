@@ -28,7 +28,8 @@ async fn start_due_jobs(replica: &Replica, clock: &Clock) -> StoreResult<()> {
     let mut from = Timestamp::MIN;
     loop {
         while effects.next().now_or_never().flatten().is_some() {}
-        let (view, now) = (replica.store().view(), clock.now());
+        let view = replica.store().view();
+        let now = clock.now();
         let first = view.delay_timers(from, 1)?.pop().map(|timer| timer.at);
         // No entry sets a timer before its own time.
         from = first.map_or(view.time(), |at| at.min(view.time()));

@@ -127,7 +127,8 @@ fn export_spans(
     let ended =
         run.attempts.iter().position(|attempt| (attempt.number, attempt.ended_at) == (change.attempt, change.at));
     if let Some(position) = ended.filter(|_| !run.is_parent()) {
-        let (attempt, before) = (&run.attempts[position], run.attempts[..position].last());
+        let attempt = &run.attempts[position];
+        let before = run.attempts[..position].last();
         let start = started.or(before.map(|before| before.ended_at)).unwrap_or(run.fired_at);
         let mut span = child("attempt", tracer.attempt_span(&run, attempt.token), (start, attempt.ended_at));
         span.attributes.push(("campanile.attempt", attempt.number.into()));

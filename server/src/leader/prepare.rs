@@ -61,7 +61,8 @@ impl Preparer {
     fn prepare_put(&self, proposal: &mut Preparation<'_>, put: &mut PutTask) -> Result<(), Rejection> {
         let current =
             if put.task.name.is_empty() { None } else { proposal.view.find_task(&put.task).map_err(storage_error)? };
-        let (time, level) = (proposal.time, proposal.view.level());
+        let time = proposal.time;
+        let level = proposal.view.level();
         let restored = put.prepared.take();
         if is_replay(proposal, &put.task.namespace, put.idempotency.as_ref())? {
             return Ok(());
@@ -73,7 +74,8 @@ impl Preparer {
             // Seal again under the active key: the receiving node may not know that key yet.
             self.vault.renew(&mut put.spec, level);
             let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
-            let (anchors, is_finished) = (Anchors::new(time, spread), put.begins == TaskStatus::Finished);
+            let anchors = Anchors::new(time, spread);
+            let is_finished = put.begins == TaskStatus::Finished;
             let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
             let next = plan.first(restored_until).filter(|_| !is_finished);
             let offsets = zone_data::offsets(&plan, next);
@@ -306,7 +308,8 @@ impl Preparer {
             };
             let attempt_result = SendResult::without_response(kind, std::mem::take(error));
             let outcome = attempt::report(&run, &spec, attempt_result, proposal.time, self.random());
-            (*error, *prepared) = (outcome.error, Some(outcome.result));
+            *error = outcome.error;
+            *prepared = Some(outcome.result);
         }
         Ok(())
     }
@@ -331,7 +334,8 @@ impl Prepare for Preparer {
     fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection> {
         let mut proposal = Preparation { view, time, settled: Vec::new() };
         let is_single = commands.len() == 1;
-        let (mut ready, mut rejected) = (Vec::with_capacity(commands.len() + 1), Vec::new());
+        let mut ready = Vec::with_capacity(commands.len() + 1);
+        let mut rejected = Vec::new();
         for (index, mut command) in commands.into_iter().enumerate() {
             let allowed = self.access.authorize(view, time, &command);
             let prepared = allowed.and_then(|()| self.prepare_command(&mut proposal, &mut command));

@@ -166,12 +166,15 @@ fn delay_restarts_only_when_the_schedules_change() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
-    let (mut applier, mut index) = (store.applier(), 0);
+    let mut applier = store.applier();
+    let mut index = 0;
     let mut put = |secs, delays: &[u64], priority| {
         let Command::PutTask(mut put) = create("a", Schedule::Delay(Millis(1))) else { panic!("a put") };
         put.spec.schedules = delays.iter().map(|secs| Schedule::Delay(Millis::from_secs(*secs))).collect();
-        (put.mode, put.spec.priority) = (PutMode::Upsert, priority);
-        let (time, put) = (at(secs), vec![Command::PutTask(put)]);
+        put.mode = PutMode::Upsert;
+        put.spec.priority = priority;
+        let time = at(secs);
+        let put = vec![Command::PutTask(put)];
         let commands = preparer.prepare(&store.view(), time, put).expect("prepare succeeds").commands;
         index += 1;
         let replies = applier.apply(index, &campanile_model::Entry { time, commands }).expect("the entry applies");
@@ -181,7 +184,8 @@ fn delay_restarts_only_when_the_schedules_change() {
             other => panic!("{other:?}"),
         }
     };
-    let (active, finished) = (|secs| (TaskStatus::Active, Some(at(secs))), (TaskStatus::Finished, None));
+    let active = |secs| (TaskStatus::Active, Some(at(secs)));
+    let finished = (TaskStatus::Finished, None);
     assert_eq!(put(0, &[60], 0), active(60));
     assert_eq!(put(30, &[60], 1), active(60), "the delay keeps running");
     assert_eq!(put(40, &[60], 0), active(60), "also after a second update");
@@ -198,12 +202,16 @@ fn warnings_about_past_instants_match_the_fires() {
     let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
-    let (mut applier, mut index) = (store.applier(), 0);
+    let mut applier = store.applier();
+    let mut index = 0;
     // Returns the number of warnings of an update, and of occurrences that fire as soon as it is written.
     let mut put = |secs, schedules: Vec<Schedule>, remaining| {
         let Command::PutTask(mut put) = create("a", Schedule::Delay(Millis(1))) else { panic!("a put") };
-        (put.mode, put.spec.schedules, put.spec.remaining) = (PutMode::Upsert, schedules, remaining);
-        let (time, past) = (at(secs), PastInstants::of(&put.spec, at(secs)));
+        put.mode = PutMode::Upsert;
+        put.spec.schedules = schedules;
+        put.spec.remaining = remaining;
+        let time = at(secs);
+        let past = PastInstants::of(&put.spec, at(secs));
         let prepared = preparer.prepare(&store.view(), time, vec![Command::PutTask(put)]).expect("prepare succeeds");
         index += 1;
         let entry = campanile_model::Entry { time, commands: prepared.commands };
@@ -261,7 +269,10 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
     };
     let Command::PutTask(mut put) = create("a", cron("from the future")) else { panic!("a put") };
     let next = Some(Next { scheduled_at: now, due_at: now });
-    let (expected, unchanged, period, spread) = (None, false, None, 0);
+    let expected = None;
+    let unchanged = false;
+    let period = None;
+    let spread = 0;
     put.prepared = Some(PreparedPut {
         expected,
         unchanged,

@@ -65,11 +65,13 @@ async fn record(replica: &Replica, info: &NodeInfo, beat: Duration) -> StoreResu
 }
 
 async fn hand_over(replica: &Replica, zone: &str, beat: Duration) -> StoreResult<()> {
-    let (mut last, mut checks) = (None, 0);
+    let mut last = None;
+    let mut checks = 0;
     loop {
         replica.clock().sleep(beat * CHECK_INTERVAL).await;
         let found = healthy_voter_in(replica, zone, beat * CHECK_INTERVAL)?;
-        (checks, last) = (if found == last { checks + 1 } else { 1 }, found);
+        checks = if found == last { checks + 1 } else { 1 };
+        last = found;
         if let Some(node) = found.filter(|_| checks >= HEALTHY_CHECKS) {
             tracing::info!(%node, zone, "transferring leadership to the preferred zone");
             if let Err(error) = replica.transfer_leader(node).await {
@@ -82,7 +84,8 @@ async fn hand_over(replica: &Replica, zone: &str, beat: Duration) -> StoreResult
 
 /// Returns a voter in the zone that could lead now, and that does not itself prefer another zone.
 fn healthy_voter_in(replica: &Replica, zone: &str, max_silence: Duration) -> StoreResult<Option<NodeId>> {
-    let (view, peers) = (replica.store().view(), replica.peer_statuses());
+    let view = replica.store().view();
+    let peers = replica.peer_statuses();
     for node in replica.status().nodes {
         let is_healthy = node.role == Role::Follower
             && node.last_seen.is_some_and(|silence| silence < max_silence)

@@ -23,7 +23,8 @@ impl ConnectionLimits {
     /// Returns the requested limits, reduced if they do not fit in `files` descriptors.
     pub fn within(files: usize, webhooks: usize, webhooks_per_host: usize) -> Self {
         let available = files - RESERVED.min(files / 8 * 5);
-        let (requested, webhooks) = (webhooks, webhooks.min(available / 4));
+        let requested = webhooks;
+        let webhooks = webhooks.min(available / 4);
         // With a reduced total, one slow host must still not block all others.
         let per_host = if webhooks < requested { webhooks.div_ceil(2) } else { webhooks_per_host };
         // Allow for as many idle webhook connections as there are in flight.

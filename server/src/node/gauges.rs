@@ -28,10 +28,12 @@ pub async fn watch(
     metrics: Arc<Metrics>,
     mut warnings: Warnings,
 ) -> Result<(), StoreError> {
-    let (mut was_frozen, mut counted) = (false, [0; 3]);
+    let mut was_frozen = false;
+    let mut counted = [0; 3];
     loop {
         let totals = [&metrics.decisions, &metrics.all_attempts, &metrics.all_requests].map(|counter| counter.get());
-        let (status, view) = (replica.status(), replica.store().view());
+        let status = replica.status();
+        let view = replica.store().view();
         let own = status.nodes.iter().find(|member| member.id == node);
         replica.update_load(|load| {
             (load.lag, load.clock_skew_ms) = own.map_or((None, None), |own| (own.lag, own.clock_skew_ms));
@@ -107,7 +109,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn scheduler_is_not_active_while_log_time_is_frozen() {
-        let (node, metrics) = (OneNode::start().await, Arc::new(Metrics::default()));
+        let node = OneNode::start().await;
+        let metrics = Arc::new(Metrics::default());
         let scheduler_active = || {
             let warnings = Warnings::new(Default::default(), Arc::default());
             let watching = watch(NodeId(1), node.replica.clone(), node.clock.clone(), metrics.clone(), warnings);

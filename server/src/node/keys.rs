@@ -121,7 +121,9 @@ impl Keys {
     /// Reloads the files every second and at each `hangup`, and reports those that cannot be used. Returns only if reading
     /// them panics.
     pub async fn watch(self, mut hangup: Option<Signal>, report_unusable: impl Fn(Vec<String>)) {
-        let (keys, mut last_failure, mut failed_program) = (Arc::new(self), String::new(), None);
+        let keys = Arc::new(self);
+        let mut last_failure = String::new();
+        let mut failed_program = None;
         for round in 1_u64.. {
             let signalled = async {
                 match &mut hangup {
@@ -133,7 +135,8 @@ impl Keys {
             if is_hangup {
                 tracing::info!("SIGHUP: reading tokens, keys and certificates again");
             }
-            let (shared, run_program) = (keys.clone(), is_hangup || round.is_multiple_of(POLLS_PER_PROGRAM_RUN));
+            let shared = keys.clone();
+            let run_program = is_hangup || round.is_multiple_of(POLLS_PER_PROGRAM_RUN);
             // A key program can block for seconds.
             let Ok(results) = seam::run_blocking(move || shared.reload(run_program)).await else { return };
             let errors = || results.iter().filter_map(|result| result.as_ref().err());

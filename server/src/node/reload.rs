@@ -17,7 +17,8 @@ pub(super) struct Reloadable {
 
 impl Reloadable {
     pub fn new(config: &NodeConfig) -> Self {
-        let (api, preferred_zone) = (config.replica.api_advertise.clone(), config.preferred_zone.clone());
+        let api = config.replica.api_advertise.clone();
+        let preferred_zone = config.preferred_zone.clone();
         let info = watch::Sender::new(NodeInfo {
             api,
             preferred_zone,
@@ -42,7 +43,9 @@ impl Reloadable {
                 shell: commands.rules.shell,
             }));
         });
-        let (labels, commands, load_check) = (labels.clone(), commands.clone(), load_check.clone());
+        let labels = labels.clone();
+        let commands = commands.clone();
+        let load_check = load_check.clone();
         self.executor.send_replace(ExecutorSettings {
             labels,
             commands,

@@ -17,7 +17,8 @@ pub async fn run(replica: Replica, clock: Clock) -> Result<(), StoreError> {
     let mut cursor: Option<ScrubCursor> = None;
     loop {
         clock.sleep(PAUSE).await;
-        let (view, from) = (replica.store().view(), cursor.take().unwrap_or_default());
+        let view = replica.store().view();
+        let from = cursor.take().unwrap_or_default();
         cursor = seam::run_blocking(move || view.scrub(from, BYTES_PER_STEP)).await??;
         if cursor.is_none() {
             clock.sleep(PASS_INTERVAL).await;

@@ -28,7 +28,8 @@ const POLLS_UNTIL_SETTLED: u32 = 5;
 /// immediately, so a fresh heartbeat without the announcement means that its sender stays. Only a leader receives
 /// heartbeats.
 pub(super) async fn await_peer_status(replica: &Replica) {
-    let (clock, started_at) = (replica.clock(), replica.clock().instant());
+    let clock = replica.clock();
+    let started_at = replica.clock().instant();
     let is_up =
         |peer: &PeerStatus| peer.is_member && clock.instant().saturating_duration_since(peer.last_seen) < RECENTLY_SEEN;
     let is_awaited = |peer: &PeerStatus| peer.last_seen < started_at && is_up(peer);
@@ -69,7 +70,8 @@ pub(super) fn is_cluster_stopping(replica: &Replica) -> bool {
     if replica.all_draining() {
         return true;
     }
-    let (view, node) = (replica.store().view(), replica.node_id());
+    let view = replica.store().view();
+    let node = replica.node_id();
     let has_others = view.nodes().is_ok_and(|nodes| nodes.iter().any(|other| other.up && other.id != node));
     has_others && view.shards().is_ok_and(|table| table.shards.iter().any(|shard| shard.owner == node))
 }
@@ -111,8 +113,11 @@ impl Node {
         let Self {
             local_router, replica, drain_dispatcher, drain_executor, drain_api, draining, waiters, events, ..
         } = self;
-        let (dispatcher_ended, executor_ended, logs) = (self.dispatcher_ended, self.executor_ended, self.logs);
-        let (server_ended, access) = (self.server_ended, self.access);
+        let dispatcher_ended = self.dispatcher_ended;
+        let executor_ended = self.executor_ended;
+        let logs = self.logs;
+        let server_ended = self.server_ended;
+        let access = self.access;
         replica.supervisor().begin_shutdown();
         draining.store(true, Ordering::Relaxed);
         // Send waiting workers to other nodes.

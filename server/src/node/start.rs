@@ -105,7 +105,9 @@ impl Node {
         let deliveries = ThreadPool::start("deliveries", DELIVERY_THREADS).map_err(NodeError::Threads)?;
         let scans = ThreadPool::start_low_priority("reading", SCAN_THREADS).map_err(NodeError::Threads)?;
         let replica = {
-            let (config, disk, clock) = (config.replica.clone(), disk.clone(), clock.clone());
+            let config = config.replica.clone();
+            let disk = disk.clone();
+            let clock = clock.clone();
             let starting = consensus.run(async move { Replica::start(config, disk, preparer, clock).await });
             starting.await.map_err(NodeError::Threads)??
         };
@@ -119,9 +121,13 @@ impl Node {
         let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone()).or(config.logs.clone());
         let logs = logs.map_or_else(Logs::default, |dir| Logs::open(dir, replica.levels().clone()));
         let (dispatcher_handle, queries) = DispatcherHandle::channel();
-        let (query_logs, query_dispatcher, api_threads) = (logs.clone(), dispatcher_handle.clone(), Threads::current());
+        let query_logs = logs.clone();
+        let query_dispatcher = dispatcher_handle.clone();
+        let api_threads = Threads::current();
         replica.set_run_query_handler(move |run, query| {
-            let (logs, dispatcher_handle, api_threads) = (query_logs.clone(), query_dispatcher.clone(), api_threads.clone());
+            let logs = query_logs.clone();
+let dispatcher_handle = query_dispatcher.clone();
+let api_threads = api_threads.clone();
             let reply = async move {
                 let (attempt, from, wait) = match query {
                     RunQuery::BlockedBy => return Ok(RunQueryReply { log: None, blocked_by: dispatcher_handle.blocking_limit(run).await }),
@@ -212,7 +218,8 @@ impl Node {
         };
         start(&leading, supervisor, "disk", disk_watcher.run());
         let certificates = Certificates::new(config.tls.clone(), config.replica.tls.clone());
-        let (watched, watch_clock) = (certificates.clone(), clock.clone());
+        let watched = certificates.clone();
+        let watch_clock = clock.clone();
         start(&leading, supervisor, "certificates", async move { watched.watch(watch_clock).await });
         metrics.insecure.set(i64::from(config.insecure));
         metrics.set_security(config.ports().describe(&config.networks), !config.networks.lead_to_credentials());
@@ -249,7 +256,8 @@ impl Node {
         let warnings = super::warnings::Warnings::new(config.replica.cluster.clone(), service.warnings.clone());
         let gauges = gauges::watch(node, replica.clone(), clock.clone(), metrics.clone(), warnings);
         start(&leading, supervisor, "gauges", gauges);
-        let (notifying, testing) = (replica.clone(), service.clone());
+        let notifying = replica.clone();
+        let testing = service.clone();
         start(&deliveries, supervisor, "notifications", async move {
             let Ok(targets) = targets.await else { return Ok(()) };
             testing.targets.get_or_init(|| targets.clone());
@@ -286,7 +294,9 @@ impl Node {
         start(&leading, supervisor, "missing-key-scan", service.clone().run_missing_key_scan(settings.info.clone()));
         start(&leading, supervisor, "worker-registry", service.clone().run_worker_registry());
         start(&leading, supervisor, "scrub", scrub::run(replica.clone(), clock.clone()));
-        let (waiters, events, logs) = (service.waiters.clone(), service.events.clone(), service.logs.clone());
+        let waiters = service.waiters.clone();
+        let events = service.events.clone();
+        let logs = service.logs.clone();
         let running = events.clone().run(changes);
         start(&Threads::current(), supervisor, "run-events", async move {
             running.await;

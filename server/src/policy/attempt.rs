@@ -244,7 +244,8 @@ mod tests {
     #[test]
     fn action_after_a_lease_depends_on_why_it_ended() {
         let at = Timestamp::from_millis;
-        let (worker, times_out) = ("w".to_owned(), at(60_000));
+        let worker = "w".to_owned();
+        let times_out = at(60_000);
         let mut lease = Lease {
             worker,
             period: Millis(5000),

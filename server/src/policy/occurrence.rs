@@ -118,7 +118,8 @@ fn skip_paused(task: &TaskState, first: Next, period: Millis, now: Timestamp) ->
     let later = |instant: Timestamp| instant.saturating_add(Millis(further * period.0));
     let last = Next { scheduled_at: later(first.scheduled_at), due_at: later(first.due_at) };
     let decision = Decision::Lapse { last: last.scheduled_at, count: further + 1, reason: Reason::Paused };
-    let (scheduled_at, next) = (first.scheduled_at, following(last, period));
+    let scheduled_at = first.scheduled_at;
+    let next = following(last, period);
     Some(FireItem {
         task: task.id,
         version: task.version,
@@ -492,8 +493,10 @@ mod tests {
             spec.schedules = schedules.map(|schedule| schedule.unwrap().with_calendars(rules.clone())).collect();
             (Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap(), spec.schedules.clone())
         };
-        let (old, new) = (plan_in("Asia/Dubai"), plan_in(new_zone));
-        (task.next, task.period) = (old.0.first(CREATED), None);
+        let old = plan_in("Asia/Dubai");
+        let new = plan_in(new_zone);
+        task.next = old.0.first(CREATED);
+        task.period = None;
         task.details.zone_offsets =
             ZoneOffsets::new(task.next, &zone_data::offsets(&old.0, task.next)).filter(|_| had_offsets);
         let mut fires = Vec::new();

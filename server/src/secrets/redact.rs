@@ -159,7 +159,8 @@ mod tests {
         let with_callback = |url: &str| TaskSpec { callback: Some(hook(url)), ..webhook("http://a/") };
         let command = |argv: [&str; 2], shell| {
             let mut exec = ExecTarget::new(argv.map(str::to_owned).into());
-            (exec.shell, exec.env) = (shell, [("KEY".to_owned(), "hush".to_owned())].into());
+            exec.shell = shell;
+            exec.env = [("KEY".to_owned(), "hush".to_owned())].into();
             TaskSpec::plain(Vec::new(), Target::Exec(exec))
         };
         let round_trip = |stored: &TaskSpec, mut new: TaskSpec| {

@@ -344,7 +344,8 @@ impl Secrets {
 
     /// Returns a webhook's client secret. A named secret must allow the receiver's host too, which gets the token.
     pub fn client_secret(&self, namespace: &str, url: &str, oauth2: &OAuth2) -> Result<String, String> {
-        let (view, text) = (self.replica.store().view(), self.vault.open(&oauth2.client_secret)?);
+        let view = self.replica.store().view();
+        let text = self.vault.open(&oauth2.client_secret)?;
         self.fill(&view, namespace, Some(url), &text)?;
         self.fill(&view, namespace, Some(&oauth2.token_url), &text)
     }
@@ -357,7 +358,8 @@ impl Secrets {
         texts: &BTreeMap<String, String>,
         is_secret: fn(&str) -> bool,
     ) -> Vec<String> {
-        let (view, mut values) = (self.replica.store().view(), Vec::new());
+        let view = self.replica.store().view();
+        let mut values = Vec::new();
         for (name, text) in texts {
             let is_secret = is_secret(name);
             let opened = if is_secret { self.vault.open(text).unwrap_or_default() } else { text.clone() };
@@ -439,7 +441,8 @@ impl Secrets {
 
     /// Returns a broker's definition with the values of its secrets in place of their names.
     pub fn fill_in_broker(&self, mut broker: BrokerSpec) -> Result<BrokerSpec, String> {
-        let (view, hosts) = (self.replica.store().view(), broker.address()?.hosts);
+        let view = self.replica.store().view();
+        let hosts = broker.address()?.hosts;
         let namespace = broker.secrets_from.clone().unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned());
         for (_, text) in broker.secrets_mut() {
             let name = reference(text).unwrap_or_default();
@@ -523,7 +526,8 @@ mod tests {
 
     #[test]
     fn missing_key_ids_are_validated_and_bounded() {
-        let (vault, mut found) = (Vault::default(), BTreeSet::new());
+        let vault = Vault::default();
+        let mut found = BTreeSet::new();
         for id in ["a\"} 1\ncampanile_insecure 1", "a\\", &"a".repeat(ID_BYTES + 1)] {
             let text = format!("sealed:{id}:b");
             vault.find_missing(&text, &mut found);
@@ -585,10 +589,12 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_password_beside_a_placeholder_is_sealed() {
-        let (node, vault) = (OneNode::start().await, Vault::new(keys("a", &[("a", 1)])).unwrap());
+        let node = OneNode::start().await;
+        let vault = Vault::new(keys("a", &[("a", 1)])).unwrap();
         let secret =
             Box::new(Secret { hosts: Vec::new(), value: vault.seal("db"), before: None, changed_at: Timestamp::MIN });
-        let (namespace, name) = ("default".into(), "host".into());
+        let namespace = "default".into();
+        let name = "host".into();
         let put = Command::PutSecret { namespace, name, secret, instead_of: None };
         assert_eq!(node.write(put).await, Reply::Done);
         let mut exec = ExecTarget::new(vec!["/bin/true".into()]);

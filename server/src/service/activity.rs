@@ -78,7 +78,8 @@ impl Service {
         self.barrier(consistency).await?;
         let query = (namespace.clone(), labels.clone(), within, max);
         let scan = async {
-            let (plans, now) = (self.plans.clone(), self.clock.now());
+            let plans = self.plans.clone();
+            let now = self.clock.now();
             let builder = ForecastBuilder { now, until: now.saturating_add(within), max, ..ForecastBuilder::default() };
             self.read(&namespace.clone(), move |view| builder.build(&plans, view, namespace, labels)).await
         };
@@ -125,7 +126,8 @@ impl ForecastBuilder {
         labels: Vec<(String, String)>,
     ) -> ServiceResult<Forecast> {
         check_namespace(view, &namespace)?;
-        let (status, due_until) = (Some(TaskStatus::Active), Some(self.until.saturating_add(Millis(1))));
+        let status = Some(TaskStatus::Active);
+        let due_until = Some(self.until.saturating_add(Millis(1)));
         let mut query = TaskQuery {
             namespace,
             labels,

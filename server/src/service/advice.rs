@@ -40,7 +40,8 @@ impl Service {
         let workflow = spec.and_then(|spec| spec.target.workflow());
         let steps = || workflow.into_iter().flat_map(|workflow| workflow.all_steps()).map(|(_, step)| step);
         let calls = workflow.map(calls::of).unwrap_or_default();
-        let (id, change) = (reply.id, reply.change);
+        let id = reply.id;
+        let change = reply.change;
         let mut advice = Advice::default();
         let key_problem = spec
             .filter(|spec| change != TaskChange::Unchanged && !spec.is_one_shot())
@@ -205,7 +206,8 @@ pub(super) fn successor_warnings(
 
 /// Warns that a task has events that did not fire it.
 pub(super) fn unfired_warning(task: &TaskState) -> Option<Warning> {
-    let (count, name) = (task.details.matches.unfired as usize, task.display_name());
+    let count = task.details.matches.unfired as usize;
+    let name = task.display_name();
     let message = || {
         format!(
             "{} did not fire it; `campanile event pending {name}` says why, and `event replay` or `event cancel` \

@@ -44,7 +44,9 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
                        restored cluster is resumed";
         return Err(ServiceError::new(Code::NotReady, message));
     }
-    let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
     for (scanned, row) in view.approvals(namespace, query.after.as_deref().unwrap_or_default()).enumerate() {
         let is_full = items.len() == query.max || bytes >= knob!(PageBytes, limits::PAGE_BYTES);
         if is_full || scanned == knob!(ScanRows, limits::SCAN_ROWS) {
@@ -52,7 +54,8 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
         }
         let (id, step) = row?;
         last = Some(approval_position(id, step));
-        let (run, parents) = (view.workflow_run(id)?, journals::parents(view, id)?);
+        let run = view.workflow_run(id)?;
+        let parents = journals::parents(view, id)?;
         let is_wanted = |own: &String| {
             query.task.as_ref().is_none_or(|task| own == task || parents.iter().any(|it| it.task == *task))
         };
@@ -73,12 +76,17 @@ fn page(view: &View, namespace: &str, query: &ApprovalQuery) -> ServiceResult<Li
 }
 
 fn describe(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<ApprovalView> {
-    let (definition, row) = (view.compiled_step(run, step)?, view.step_row(run.id, StepKey::whole(step))?);
+    let definition = view.compiled_step(run, step)?;
+    let row = view.step_row(run.id, StepKey::whole(step))?;
     let signal = definition.signal().cloned().unwrap_or_default();
     let mut approval = ApprovalView::default();
-    (approval.task, approval.run, approval.step) = (run.context.name.clone(), run.id, definition.name);
-    (approval.since, approval.until) = (row.started_at.unwrap_or_default(), row.until);
-    (approval.prompt, approval.fail_unless) = (signal.prompt, signal.fail_unless);
+    approval.task = run.context.name.clone();
+    approval.run = run.id;
+    approval.step = definition.name;
+    approval.since = row.started_at.unwrap_or_default();
+    approval.until = row.until;
+    approval.prompt = signal.prompt;
+    approval.fail_unless = signal.fail_unless;
     approval.data =
         if definition.action.with.is_some() { view.step_input(run.id, step)? } else { view.workflow_payload(run)? };
     let parents = run.ancestors.iter().filter_map(|id| view.workflow_run(*id).transpose());

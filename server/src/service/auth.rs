@@ -140,7 +140,8 @@ impl Service {
             Command::ReplaceFileToken { name: name.clone(), retired: retired.into(), current: current.into() },
         )
         .await?;
-        let (created_at, created_by) = (self.clock.now(), by.to_string());
+        let created_at = self.clock.now();
+        let created_by = by.to_string();
         Ok(TokenCreated {
             secret,
             token: TokenView { name, grants, created_at, created_by, expires_at: None, used_at: None },
@@ -246,7 +247,9 @@ impl Service {
             return None;
         }
         let TaskName { namespace, name } = task.clone();
-        let (by, action, namespace) = (by.actor().clone(), action.to_owned(), Some(namespace));
+        let by = by.actor().clone();
+        let action = action.to_owned();
+        let namespace = Some(namespace);
         Some(Command::Audit {
             rows: vec![AuditRow { by, did: action, namespace, to: name, count: 1, ..AuditRow::default() }],
         })

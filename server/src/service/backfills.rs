@@ -111,7 +111,8 @@ impl Service {
         check_request(&request, past)?;
         let to = request.to.map_or(past, |to| to.min(past));
         self.barrier(Consistency::Linearizable).await?;
-        let (name, plans) = (task.clone(), self.plans.clone());
+        let name = task.clone();
+        let plans = self.plans.clone();
         self.read(&task.namespace, move |view| {
             let task = find_task(view, &name)?;
             let mut selected = BackfillPreview::default();
@@ -125,8 +126,8 @@ impl Service {
             // A later change of the calendars must not shift these occurrences into the future.
             let may_shift = compiled.plan.calendar_change().is_some();
             let covered = may_shift.then(|| {
-                let (plan, mut covered) =
-                    (compiled.plan.clone().reaching_back_to(request.from), task.details.covered.clone());
+                let plan = compiled.plan.clone().reaching_back_to(request.from);
+                let mut covered = task.details.covered.clone();
                 selected
                     .items
                     .iter()
@@ -200,7 +201,9 @@ fn leave_out_fired(
     let reach = if compiled.spec.schedules.iter().any(shifts) { SHIFT_REACH } else { DAY };
     let near = first.saturating_sub(reach)..=last.saturating_add(reach);
     let mut query = LedgerQuery { max: limits::PAGE_ITEMS, ..LedgerQuery::default() };
-    let (mut fired, mut skipped, mut first_scheduled) = (Fired::new(), Vec::new(), None);
+    let mut fired = Fired::new();
+    let mut skipped = Vec::new();
+    let mut first_scheduled = None;
     loop {
         let page = view.ledger(task.id, &query)?;
         for entry in page.items {
@@ -236,7 +239,8 @@ fn leave_out_fired(
     let moved = fired_at_other_times(compiled, &fired, *near.start());
     let fire_of = |at: &Timestamp| fired.get(moved.get(at).unwrap_or(at)).copied();
     let count = |is_counted: &dyn Fn(&Timestamp) -> bool| selected.items.iter().filter(|at| is_counted(at)).count();
-    let (failed, other_times) = (count(&|at| fire_of(at) == Some(true)), count(&|at| moved.contains_key(at)));
+    let failed = count(&|at| fire_of(at) == Some(true));
+    let other_times = count(&|at| moved.contains_key(at));
     if only_failed {
         selected.already_fired = count(&|at| fire_of(at) == Some(false)) as u32;
         selected.items.retain(|at| fire_of(at) == Some(true));
@@ -312,7 +316,8 @@ fn pair_with_nearest(
     loop {
         let from = fires[0].saturating_sub(reach).max(day.start);
         let until = fires[fires.len() - 1].saturating_add(reach).min(day.end);
-        let (mut free, mut pairs) = (free_in(from..until), BTreeMap::new());
+        let mut free = free_in(from..until);
+        let mut pairs = BTreeMap::new();
         for fire in fires {
             let around = free.range(fire..).next().into_iter().chain(free.range(..fire).next_back());
             if let Some(nearest) = around.copied().min_by_key(|at| distance(at, fire)) {

@@ -189,10 +189,9 @@ impl Service {
         self.authorize(&op::SEEK_SOURCE, by, Some(&namespace)).await?;
         let row = self.existing_source(&namespace, &name).await?;
         let kind = self.view().named::<BrokerSpec>("", &row.spec.broker)?.map(|broker| broker.kind);
-        let (places, partitions) = (
-            usize::from(seek.to.is_some()) + usize::from(seek.next.is_some()) + usize::from(seek.time.is_some()),
-            row.position.as_ref().map_or(0, |position| position.partitions.len()),
-        );
+        let places =
+            usize::from(seek.to.is_some()) + usize::from(seek.next.is_some()) + usize::from(seek.time.is_some());
+        let partitions = row.position.as_ref().map_or(0, |position| position.partitions.len());
         // A stream of RabbitMQ that has no offset yet is failing.
         let is_queue = row.error.is_none() && row.position.as_ref().is_some_and(|position| position.stream.is_empty());
         let is_kafka = kind == Some(BrokerKind::Kafka);
@@ -224,7 +223,8 @@ impl Service {
         }
         // What is published until the source connects again is newer than the seek.
         if seek.to == Some(SourceStart::Latest) && (row.spec.paused || row.error.is_some()) {
-            (seek.to, seek.time) = (None, Some(self.clock.now()));
+            seek.to = None;
+            seek.time = Some(self.clock.now());
         }
         let action = Box::new(EventAction::SeekSource { name: name.clone(), seek });
         let mut written = self.store(by, Command::EventAction { namespace, action }, name).await?;

@@ -74,8 +74,11 @@ impl Service {
         check_calendar(&name, &spec)?;
         self.barrier(Consistency::Linearizable).await?;
         let (mut written, fires) = {
-            let (plans, now) = (self.plans.clone(), self.clock.now());
-            let (own_namespace, name, spec) = (namespace.clone(), name.clone(), spec.clone());
+            let plans = self.plans.clone();
+            let now = self.clock.now();
+            let own_namespace = namespace.clone();
+            let name = name.clone();
+            let spec = spec.clone();
             self.read(&namespace, move |view| foresee(view, &plans, (&own_namespace, name), &spec, now)).await?
         };
         if is_dry_run {

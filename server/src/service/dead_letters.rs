@@ -34,7 +34,8 @@ impl Service {
     /// first.
     fn replay_command(&self, retry: RetryRun) -> Command {
         let RetryRun { namespace, run, payload, idempotency } = retry;
-        let (source, context) = (RunSource::Letter(run), RunContext::default());
+        let source = RunSource::Letter(run);
+        let context = RunContext::default();
         Command::StartRun(Box::new(StartRun {
             namespace,
             what: source,
@@ -105,7 +106,8 @@ impl Service {
 
         if let Some(named) = request.runs.clone() {
             self.barrier(Consistency::Linearizable).await?;
-            let (payload, own_namespace) = (request.payload.clone(), namespace.clone());
+            let payload = request.payload.clone();
+            let own_namespace = namespace.clone();
             let runs = self.read(&namespace, move |view| {
                 let runs = look_up_letters(view, own_namespace, queue, named)?;
                 if replay { resolve_duplicates(view, runs, payload.as_ref()) } else { Ok(runs) }
@@ -116,8 +118,11 @@ impl Service {
         }
         // Rejected letters remain the oldest, so scan past them. Otherwise a repeated request would only ever find
         // those.
-        let (max, mut after) = (max.min(request.max as usize), None);
-        let (mut response, mut processed, mut rejected) = (DeadAnswer { runs: Vec::new(), more: false }, 0, 0);
+        let max = max.min(request.max as usize);
+        let mut after = None;
+        let mut response = DeadAnswer { runs: Vec::new(), more: false };
+        let mut processed = 0;
+        let mut rejected = 0;
         let page = |max, after| DeadLetterFilter {
             namespace: namespace.clone(),
             queue: queue.clone(),
@@ -185,7 +190,8 @@ impl Service {
                 key: format!("{key}\n{run}"),
                 fingerprint: *fingerprint,
             };
-            let (namespace, payload) = (namespace.clone(), request.payload.clone());
+            let namespace = namespace.clone();
+            let payload = request.payload.clone();
             RetryRun { namespace, run, payload, idempotency: idempotency.as_ref().map(key_for_run) }
         };
         let commands = runs.into_iter().map(|run| self.replay_command(retry(run))).collect();

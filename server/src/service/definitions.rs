@@ -60,7 +60,8 @@ impl Put {
     pub fn new(request: PutRequest, now: Timestamp) -> Self {
         let PutRequest { task, mut definition, mode, idempotency, trace, rollback_of } = request;
         let warnings = std::mem::take(&mut definition.warnings);
-        let (begins, prepared) = (definition.initial_status, definition.decided_until.map(PreparedPut::restored));
+        let begins = definition.initial_status;
+        let prepared = definition.decided_until.map(PreparedPut::restored);
         let mut spec = definition.into_spec();
         spec.carried = trace.map(|trace| Box::new(RunContext { trace: Some(trace), ..RunContext::default() }));
         let past = PastInstants::of(&spec, now);
@@ -99,7 +100,8 @@ impl Service {
         self.wait_for_name(&request.task).await;
         let now = self.clock.now();
         let Put { command, warnings, past } = Put::new(request, now);
-        let (task, spec) = (command.task.clone(), command.spec.clone());
+        let task = command.task.clone();
+        let spec = command.spec.clone();
         self.check_schedule(&task.namespace, &spec).await?;
         let reply = expect_task(self.write(by, Command::PutTask(Box::new(command))).await?)?;
 
@@ -205,7 +207,8 @@ impl Service {
             return self.dry_run(by, namespace, puts, &names).await;
         }
         // An oversized item gets a chunk of its own.
-        let (mut chunks, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+        let mut chunks = Vec::<Vec<_>>::new();
+        let mut bytes = 0;
         for item in items {
             let size = item.as_ref().map_or(0, |(definition, _)| definition.bytes);
             bytes += size;
@@ -236,7 +239,8 @@ impl Service {
         let uses_calendars = specs.iter().any(|spec| !spec.calendars().is_empty());
         let mut commands = Vec::with_capacity(chunk.len());
         let mut take_command = |Put { command, warnings, past }| {
-            let (task, backs_up) = (command.task.clone(), command.spec.backs_up());
+            let task = command.task.clone();
+            let backs_up = command.spec.backs_up();
             commands.push(Command::PutTask(Box::new(command)));
             (task, warnings, past, backs_up)
         };

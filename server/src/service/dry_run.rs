@@ -30,7 +30,10 @@ impl Service {
         let unmet = self.reference_warnings(namespace, &specs, names).await;
         puts.iter_mut().flatten().zip(unmet).for_each(|(put, unmet)| put.warnings.extend(unmet));
         let preparer = Preparer::new(self.plans.clone(), self.auth.clone(), self.vault.clone(), seam::rng());
-        let (by, vault, now, name) = (by.clone(), self.vault.clone(), self.clock.now(), namespace.to_owned());
+        let by = by.clone();
+        let vault = self.vault.clone();
+        let now = self.clock.now();
+        let name = namespace.to_owned();
         let check_all = move |view: &View| {
             let mut row = view.namespace(&name)?.unwrap_or_else(|| Namespace::new(now, Counts::default()));
             let mut check = |Put { command, mut warnings, past }| -> ServiceResult<TaskWritten> {
@@ -78,7 +81,8 @@ fn expected_reply(view: &View, put: &PutTask) -> ServiceResult<TaskReply> {
 
 /// Checks a put against the namespace's quota, and counts a new task in `namespace`.
 fn check_quota(namespace: &mut Namespace, put: &PutTask, change: TaskChange) -> Result<(), Rejection> {
-    let (name, quota) = (&put.task.namespace, namespace.quota());
+    let name = &put.task.namespace;
+    let quota = namespace.quota();
     if let Some(reason) =
         quota.payload_error(name, put.spec.payload.as_ref()).filter(|_| change != TaskChange::Unchanged)
     {

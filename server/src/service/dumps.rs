@@ -41,7 +41,8 @@ impl Service {
     /// Returns a state with every acknowledged write, and its description.
     async fn dump(&self) -> ServiceResult<(View, Dump)> {
         self.barrier(Consistency::Linearizable).await?;
-        let (view, mut dump) = (self.view(), Dump::default());
+        let view = self.view();
+        let mut dump = Dump::default();
         dump.id = format!("{:016x}", seam::rng().next_u64());
         dump.cluster_id = self.replica.cluster_id().map(|id| id.to_string()).unwrap_or_default();
         (dump.index, dump.level, dump.tasks) = (view.index(), view.level().0, view.counts()?.tasks);
@@ -100,7 +101,8 @@ impl Service {
         target: BackupTarget,
     ) -> Result<Json, String> {
         let (view, dump) = self.dump().await.map_err(ServiceError::detail)?;
-        let (waiting, mut cursor) = (Arc::new(()), Some(Vec::new()));
+        let waiting = Arc::new(());
+        let mut cursor = Some(Vec::new());
         let caller = Arc::downgrade(&waiting);
         let mut pages = std::iter::from_fn(move || {
             let from = cursor.take()?;

@@ -199,7 +199,8 @@ impl Service {
                     let before = list_runs(live.into_iter().take_while(|other| *other != run.id));
                     return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
                 };
-                let (namespace, name) = (&work.route.namespace, &work.route.queue);
+                let namespace = &work.route.namespace;
+                let name = &work.route.queue;
                 let Some(queue) = view.queue(namespace, name)? else {
                     return Ok((Why::InLine, format!("it is waiting in queue {name:?}"), None));
                 };
@@ -249,7 +250,8 @@ impl Service {
             }
             _ => {
                 let reason = run.no_attempt_reason().map_or_else(|| last_error(run), |reason| format!(": {reason}"));
-                let (state, replacement) = (run.state.as_str(), list_runs(run.replaced_by()));
+                let state = run.state.as_str();
+                let replacement = list_runs(run.replaced_by());
                 // A run that has not succeeded has this in its error.
                 let steps = if run.state == RunState::Succeeded { view.workflow_run(run.id)? } else { None };
                 let undo =
@@ -367,7 +369,8 @@ pub(super) fn list_matching_runs(
     max: u64,
     predicate: impl Fn(&Run) -> bool,
 ) -> ServiceResult<String> {
-    let (mut found, mut runs) = (Vec::new(), view.runs_in(scope, None)?);
+    let mut found = Vec::new();
+    let mut runs = view.runs_in(scope, None)?;
     for run in runs.by_ref().take(MAX_SCANNED) {
         found.extend(Some(run?).filter(&predicate).map(|run| run.id));
         if found.len() as u64 >= max.min(MAX_LISTED as u64) {

@@ -115,7 +115,8 @@ pub(super) fn describe_rate_wait(view: &View, run: &Run) -> ServiceResult<(Why, 
     };
     let rate = current_limit(view, run, rate_limit.rate, |spec| spec.rate_limit.map(|limit| (limit.key, limit.rate)))?;
     let wait_queue = view.rate_wait_queue(&flow.namespace, &rate_limit.key)?;
-    let (next, key) = (wait_queue.bell.as_ref().map(|bell| bell.at), &rate_limit.key);
+    let next = wait_queue.bell.as_ref().map(|bell| bell.at);
+    let key = &rate_limit.key;
     let (others, until) = match wait_queue.waiting {
         0 | 1 => (String::new(), next),
         waiting => {

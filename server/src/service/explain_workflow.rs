@@ -23,8 +23,10 @@ pub(super) fn explain_workflow(
     explain_run: impl Fn(&Run) -> ServiceResult<Reason>,
 ) -> ServiceResult<Reason> {
     let steps = StepReader::new(view, run)?;
-    let (workflow, counts) = (&steps.run, steps.run.step_counts());
-    let (mut why, mut until) = (steps.is_paused.then_some(Why::Paused), None);
+    let workflow = &steps.run;
+    let counts = steps.run.step_counts();
+    let mut why = steps.is_paused.then_some(Why::Paused);
+    let mut until = None;
     let mut detail = format!("{} of its {} steps have ended", counts.ended(), counts.total);
     if steps.is_paused {
         detail.insert_str(0, if workflow.paused { "it is paused; " } else { "a workflow run above it is paused; " });

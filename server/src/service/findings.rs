@@ -33,7 +33,8 @@ impl Service {
             let mut findings = if after.is_none() { service.other_findings(view, &namespace)? } else { Vec::new() };
             let query =
                 TaskQuery { namespace: namespace.clone(), after, max: limits::PAGE_ITEMS, ..TaskQuery::default() };
-            let (page, offered) = (view.list_tasks(&query)?, Offered::new(&service, view, &namespace)?);
+            let page = view.list_tasks(&query)?;
+            let offered = Offered::new(&service, view, &namespace)?;
             let members: Vec<_> = service.replica.status().nodes.iter().map(|node| node.id).collect();
             // Tasks without a name come last.
             let next = page.next.filter(|_| page.items.iter().all(|task| !task.name.is_empty()));

@@ -32,7 +32,8 @@ fn fullest_queues(view: &View, now: Timestamp) -> StoreResult<Vec<QueueGauges>> 
     let rows = view.first_queues(usize::MAX)?.into_iter();
     let rows = rows.filter(|(_, queue, _)| parse_private_queue(queue).is_none() && queue != HTTP_QUEUE);
     let webhooks = view.namespaces()?.into_keys().map(|namespace| (namespace, HTTP_QUEUE.to_owned(), 0, 0, 0));
-    let (mut queues, mut budget) = (Vec::new(), DEAD_LETTER_BUDGET);
+    let mut queues = Vec::new();
+    let mut budget = DEAD_LETTER_BUDGET;
     for (namespace, queue, waiting, claimed, demand) in
         webhooks.chain(rows.map(|(namespace, queue, row)| (namespace, queue, row.waiting, row.leased, row.demand())))
     {

@@ -143,7 +143,9 @@ fn find_version(view: &View, task: &TaskState, version: u32) -> ServiceResult<Ve
     if let Some((record, spec)) = view.version_record(task, version)?.zip(view.spec(task.id, version)?) {
         return Ok(VersionView::new(VersionInfo::new(version, record), spec));
     }
-    let (name, oldest, current) = (task.display_name(), oldest_version(task), task.version);
+    let name = task.display_name();
+    let oldest = oldest_version(task);
+    let current = task.version;
     let problem = if (1..oldest).contains(&version) { "no longer has" } else { "has no" };
     let kept = if oldest == current { format!("version {current}") } else { format!("versions {oldest} to {current}") };
     let message = format!("task {name:?} {problem} version {version}; its history has {kept}");

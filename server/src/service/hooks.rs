@@ -134,7 +134,8 @@ impl Service {
         headers: &HeaderMap,
         mut chunks: impl Stream<Item = ServiceResult<Bytes>> + Unpin,
     ) -> ServiceResult<HookAnswer> {
-        let (hook, now) = (self.existing_hook(namespace, name).await?, self.clock.now());
+        let hook = self.existing_hook(namespace, name).await?;
+        let now = self.clock.now();
         if hook.scheme == SignatureScheme::Slack && is_ssl_check(headers, &mut chunks).await {
             return Ok(HookAnswer::Text(String::new()));
         }
@@ -157,8 +158,10 @@ impl Service {
 
         let max = quota.payload_bytes.map_or(limits::PAYLOAD_BYTES, |max| limits::PAYLOAD_BYTES.min(max as usize));
         let is_small = body.bytes.len() <= INLINE_BYTES && !headers.contains_key(http::header::CONTENT_ENCODING);
-        let (is_slack, bytes) = (hook.scheme == SignatureScheme::Slack, std::mem::take(&mut body.bytes));
-        let (own_name, headers) = (name.to_owned(), headers.clone());
+        let is_slack = hook.scheme == SignatureScheme::Slack;
+        let bytes = std::mem::take(&mut body.bytes);
+        let own_name = name.to_owned();
+        let headers = headers.clone();
         let read = move || delivery::read(&own_name, &hook, verified, (&headers, &bytes), max);
         let delivery = if is_small { read()? } else { self.read(namespace, |_| Ok(read()?)).await? };
         drop(body);
@@ -178,7 +181,8 @@ impl Service {
         event: CloudEvent,
         keeps_id: bool,
     ) -> ServiceResult<EventResults> {
-        let (by, id) = (Principal::cluster(), event.id.clone());
+        let by = Principal::cluster();
+        let id = event.id.clone();
         let action = Box::new(EventAction::Receive { hook: hook.to_owned(), event, keeps_id });
         match self.write(&by, Command::EventAction { namespace, action }).await? {
             Reply::Events(results) => {
@@ -210,7 +214,8 @@ impl Service {
                     None => return drop(all.remove(&key)),
                 }
             };
-            let ((namespace, hook), error) = (key.clone(), latest.last().map(|last| last.detail.as_str()));
+            let (namespace, hook) = key.clone();
+            let error = latest.last().map(|last| last.detail.as_str());
             tracing::warn!(namespace, hook, count, error, "a hook has refused requests");
             let step = EventStep::HookRefused { hook, count, latest };
             // The refusals may be due to an outage. A write whose outcome is unknown is not repeated.

@@ -103,7 +103,8 @@ impl Service {
             return Err(ServiceError::field(Code::LimitExceeded, "wait", message));
         }
         self.barrier(Consistency::Linearizable).await?;
-        let (mut query, deadline) = (query.clone(), self.clock.instant() + wait.to_std());
+        let mut query = query.clone();
+        let deadline = self.clock.instant() + wait.to_std();
         let left = || deadline.saturating_duration_since(self.clock.instant());
         loop {
             let reading = query.clone();
@@ -145,8 +146,11 @@ fn read_page(view: &View, query: &CloudEventQuery) -> ServiceResult<(CloudEventP
         }
         EventRange::From(from) => (stored(from).max(inbox.kept_from)..inbox.next, false),
     };
-    let (mut page, mut older, mut bytes) = (CloudEventPage::default(), None, 0);
-    (page.next, page.inbox) = (shown(inbox.next), inbox.into());
+    let mut page = CloudEventPage::default();
+    let mut older = None;
+    let mut bytes = 0;
+    page.next = shown(inbox.next);
+    page.inbox = inbox.into();
     for (scanned, row) in view.events(&query.namespace, numbers, newest_first).enumerate() {
         let (number, stored) = row?;
         let number = shown(number);

@@ -302,10 +302,14 @@ impl Service {
             return Err(batch_too_long());
         }
         let level = self.level();
-        let (mut results, mut jobs) = (Vec::with_capacity(jobs.len()), jobs.into_iter().peekable());
+        let mut results = Vec::with_capacity(jobs.len());
+        let mut jobs = jobs.into_iter().peekable();
         // The chunks are committed one after the other, so that the runs have the order of the lines.
         while jobs.peek().is_some() {
-            let (mut commands, mut checked, mut bytes, now) = (Vec::new(), Vec::new(), 0, self.clock.now());
+            let mut commands = Vec::new();
+            let mut checked = Vec::new();
+            let mut bytes = 0;
+            let now = self.clock.now();
             while let Some(job) = jobs.next_if(|_| commands.len() < CHUNK_ITEMS && bytes < CHUNK_BYTES) {
                 checked.push(job.and_then(|job| {
                     JobContext::check_task(&job, is_mixed)?;

@@ -56,7 +56,8 @@ pub(super) fn page(view: &View, run: &Run, query: &StepQuery) -> ServiceResult<(
     if let Some(name) = &query.step {
         return Ok((vec![step(view, run, name)?], None));
     }
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for row in view.chains().rows(&journal_of(view, run)?, query.first()?) {
         let row = row?;
         if page.len() == query.max || bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
@@ -101,7 +102,8 @@ pub(super) fn unsettled(view: &View, run: &Run) -> StoreResult<Vec<UnsettledWork
 
 /// Says what a retry does with each stored step.
 pub(super) fn plan(view: &View, run: &Run, is_forced: bool) -> StoreResult<RetryPlan> {
-    let (mut plan, starts_afresh) = (RetryPlan::default(), is_forced || run.work_state() == WorkState::Made);
+    let mut plan = RetryPlan::default();
+    let starts_afresh = is_forced || run.work_state() == WorkState::Made;
     for row in view.chains().rows(&view.chains().journal(run)?.unwrap_or_default(), 0) {
         let row = row?;
         let (action, why) = match row.kind {

@@ -68,8 +68,10 @@ impl Service {
             check_worker(&request.worker)?;
         }
         check_count("runs", request.runs.len(), limits::BEAT_RUNS)?;
-        let (at, mut request) = (self.clock.instant(), request);
-        let (mut responses, mut invalid) = (Vec::with_capacity(request.runs.len()), Vec::new());
+        let at = self.clock.instant();
+        let mut request = request;
+        let mut responses = Vec::with_capacity(request.runs.len());
+        let mut invalid = Vec::new();
         for (index, run) in request.runs.iter_mut().enumerate() {
             if let Some(error) = self.forbidden(by, &namespace, run.run)? {
                 responses.push(Some(BeatenRun::refused(run.run, error.0.code, error.detail())));

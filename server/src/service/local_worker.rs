@@ -53,7 +53,8 @@ impl Service {
         if !self.replica.wait_applied(last, APPLY_TIMEOUT).await {
             return Err(ServiceError::new(Code::OutcomeUnknown, "this node is behind, and will repeat the claim"));
         }
-        let (view, mut specs) = (self.view(), BTreeMap::new());
+        let view = self.view();
+        let mut specs = BTreeMap::new();
         let mut runs = Vec::with_capacity(reply.runs.len());
         for claimed in reply.runs {
             let Some(run) = view.run(claimed.run)?.filter(|run| run.token == claimed.token) else { continue };

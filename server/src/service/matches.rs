@@ -44,11 +44,13 @@ impl Service {
 
     /// Removes a page of matches, so that they never fire.
     pub async fn cancel_matches(&self, by: &Principal, query: MatchQuery) -> ServiceResult<SettledPage> {
-        let (namespace, mut settled) = (query.task.namespace.clone(), Settled::default());
+        let namespace = query.task.namespace.clone();
+        let mut settled = Settled::default();
         self.authorize(&op::CANCEL_MATCHES, by, Some(&namespace)).await?;
         let (task, (found, next)) = self.read_matches(query).await?;
         for of_state in found.chunk_by(|first, second| first.0 == second.0) {
-            let (state, ids) = (of_state[0].0, of_state.iter().map(|(_, id, _)| *id).collect());
+            let state = of_state[0].0;
+            let ids = of_state.iter().map(|(_, id, _)| *id).collect();
             let action = EventAction::CancelMatches { task: task.display_name(), state, ids };
             self.settle(by, namespace.clone(), action, (of_state.len(), "it came due meanwhile"), &mut settled).await?;
         }
@@ -109,13 +111,15 @@ fn plan_replay(view: &View, query: &MatchQuery) -> ServiceResult<(EventAction, u
     let triggers = view.spec(task.id, task.version)?.map(|spec| spec.triggers).unwrap_or_default();
     let (found, mut next) = read_page(view, query, task.id)?;
     let mut matcher = Matcher::new(Engine::default(), view.clone(), &task.namespace);
-    let (mut settled, mut matches) = (Settled::default(), Vec::new());
+    let mut settled = Settled::default();
+    let mut matches = Vec::new();
     for (state, id, kept) in found.into_iter().filter(|(.., kept)| kept.unfired.is_some()) {
         if matcher.is_full() {
             next = Some(position_of(state, id));
             break;
         }
-        let (matched, inbox) = (matcher.match_again(&kept.event, &triggers), view.inbox(&task.namespace)?);
+        let matched = matcher.match_again(&kept.event, &triggers);
+        let inbox = view.inbox(&task.namespace)?;
         let watched = match &matched {
             Some(Match::Delay(delay)) if delay.unless.is_some() && !query.selection.force => Some(delay),
             _ => None,
@@ -150,7 +154,8 @@ fn position_of(state: MatchState, id: MatchId) -> Vec<u8> {
 }
 
 fn read_page(view: &View, query: &MatchQuery, task: TaskId) -> ServiceResult<Listed<Found>> {
-    let (namespace, selection) = (&query.task.namespace, &query.selection);
+    let namespace = &query.task.namespace;
+    let selection = &query.selection;
     let (skipped, mut from) = match query.from.as_deref().unwrap_or_default().as_chunks() {
         (&[state, at, task, event], []) => {
             let [state, at, task, event] = [state, at, task, event].map(u64::from_be_bytes);
@@ -162,7 +167,10 @@ fn read_page(view: &View, query: &MatchQuery, task: TaskId) -> ServiceResult<Lis
         selection.id.as_ref().is_none_or(|id| *id == kept.event.event.id)
             && selection.reason.is_none_or(|reason| kept.unfired.as_ref().is_some_and(|(own, _)| *own == reason))
     };
-    let (inbox, mut page, mut scanned, mut bytes) = (view.inbox(namespace)?, Vec::new(), 0, 0);
+    let inbox = view.inbox(namespace)?;
+    let mut page = Vec::new();
+    let mut scanned = 0;
+    let mut bytes = 0;
     let firsts = [inbox.next_due, inbox.waiting.first, inbox.unfired.first];
     for (state, first) in STATES.into_iter().zip(firsts).skip(skipped) {
         let from =
@@ -172,7 +180,8 @@ fn read_page(view: &View, query: &MatchQuery, task: TaskId) -> ServiceResult<Lis
             if page.len() == query.max || bytes >= limits::PAGE_BYTES || scanned >= knob!(ScanRows, limits::SCAN_ROWS) {
                 return Ok((page, Some(position_of(state, id))));
             }
-            (scanned, bytes) = (scanned + 1, bytes + kept.as_ref().map_or(0, |kept| kept.event.event.bytes()));
+            scanned = scanned + 1;
+            bytes = bytes + kept.as_ref().map_or(0, |kept| kept.event.event.bytes());
             page.extend(kept.filter(is_selected).map(|kept| (state, id, kept)));
         }
     }

@@ -241,7 +241,8 @@ impl Service {
             preferred_zone,
         } = deps;
         let node = replica.node_id();
-        let (waiters, renewals) = (Waiters::default(), Renewals::default());
+        let waiters = Waiters::default();
+        let renewals = Renewals::default();
         let secrets = Secrets::new(vault.clone(), replica.clone());
         let events = RunEvents::new(replica.store().view().index());
         let inner = Inner {

@@ -63,7 +63,8 @@ impl Service {
         self.authorize(&op::CREATE_NAMESPACE, by, Some(name)).await?;
         check_name(name)?;
         networks.as_ref().map_or(Ok(()), check_networks)?;
-        let (min, max) = (campanile_model::Millis::from_secs(1), campanile_model::limits::EVENT_WINDOW_MAX);
+        let min = campanile_model::Millis::from_secs(1);
+        let max = campanile_model::limits::EVENT_WINDOW_MAX;
         if let Some(window) = quota.and_then(|quota| quota.event_window).filter(|window| !(min..=max).contains(window))
         {
             let message = format!("{window} is not between {min} and {max}");
@@ -141,7 +142,8 @@ impl Service {
     async fn empty_namespace(&self, name: &str) -> ServiceResult<()> {
         self.barrier(Consistency::Linearizable).await?;
         let cluster = &Principal::cluster();
-        let (view, namespace) = (self.view(), name.to_owned());
+        let view = self.view();
+        let namespace = name.to_owned();
         if view.namespace(name)?.is_none_or(|row| !row.closing) {
             return Ok(());
         }

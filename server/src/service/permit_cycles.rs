@@ -11,7 +11,8 @@ const MAX_SCANNED: usize = 20_000;
 
 /// Names one cycle, if there is any.
 pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>> {
-    let (mut holders, mut waits) = (BTreeMap::<String, Vec<RunId>>::new(), BTreeMap::<RunId, BTreeSet<String>>::new());
+    let mut holders = BTreeMap::<String, Vec<RunId>>::new();
+    let mut waits = BTreeMap::<RunId, BTreeSet<String>>::new();
     let runs_of = |kinds| view.runs_in(RunScope::new(namespace, kinds), None).map(|runs| runs.take(MAX_SCANNED));
     for run in runs_of(&[RunKind::Unqueued])? {
         let run = run?;
@@ -43,7 +44,8 @@ pub(super) fn find(view: &View, namespace: &str) -> StoreResult<Option<Finding>>
     {
         stuck.remove(free);
     }
-    let (mut path, mut next) = (Vec::new(), stuck.first().copied());
+    let mut path = Vec::new();
+    let mut next = stuck.first().copied();
     while let Some(key) = next.filter(|key| !path.contains(key)) {
         path.push(key);
         next = awaited(&stuck, &holders[key][0]);

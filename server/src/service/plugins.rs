@@ -45,7 +45,8 @@ impl Service {
         spec: PluginSpec,
     ) -> ServiceResult<Written> {
         self.authorize(&op::PUT_PLUGIN, by, Some(namespace)).await?;
-        let (own_namespace, own_name) = (namespace.to_owned(), name.clone());
+        let own_namespace = namespace.to_owned();
+        let own_name = name.clone();
         let read = move |view: &View| {
             let (mut version, module) = read_plugin(&own_name, spec)?;
             let plugin: Plugin = view.named(&own_namespace, &own_name)?.unwrap_or_default();
@@ -97,7 +98,8 @@ impl Service {
 
     /// Returns the versions of a plug-in that unfinished tasks with a name refer to, each with one such task.
     async fn version_users(&self, namespace: &str, plugin: &str) -> ServiceResult<BTreeMap<String, String>> {
-        let (mut users, mut after) = (BTreeMap::new(), None);
+        let mut users = BTreeMap::new();
+        let mut after = None;
         loop {
             let query =
                 TaskQuery { namespace: namespace.to_owned(), after, max: limits::PAGE_ITEMS, ..TaskQuery::default() };

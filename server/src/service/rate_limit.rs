@@ -93,7 +93,8 @@ impl RateLimiter {
         node_share: u32,
         now: Instant,
     ) -> Result<(), ServiceError> {
-        let (allowed, node_share) = (class.rate(allowed), class.rate(node_share));
+        let allowed = class.rate(allowed);
+        let node_share = class.rate(node_share);
         if self.namespaces[class as usize].try_acquire(name, node_share, now) {
             return Ok(());
         }
@@ -109,7 +110,8 @@ impl RateLimiter {
 /// is zero.
 pub fn node_share(allowed: u32, nodes: &[NodeState], this_node: NodeId) -> u32 {
     let others: Vec<NodeId> = nodes.iter().filter(|node| node.up && node.id != this_node).map(|node| node.id).collect();
-    let (count, before) = (others.len() as u32 + 1, others.iter().filter(|node| **node < this_node).count() as u32);
+    let count = others.len() as u32 + 1;
+    let before = others.iter().filter(|node| **node < this_node).count() as u32;
     (allowed / count + u32::from(before < allowed % count)).max(allowed.min(1))
 }
 
@@ -119,7 +121,8 @@ mod tests {
 
     #[test]
     fn only_the_caller_over_its_rate_is_limited() {
-        let (limiter, start) = (RateLimiter::new(Some(4)), campanile_seam::clock::instant());
+        let limiter = RateLimiter::new(Some(4));
+        let start = campanile_seam::clock::instant();
         let at = |millis| start + Duration::from_millis(millis);
         let accepted =
             (0..9).filter(|_| limiter.check_caller("token:ci", RequestClass::Ordinary, at(0)).is_ok()).count();
@@ -158,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_number_of_tracked_keys_is_bounded() {
-        let (limiter, now) = (Gcra::default(), campanile_seam::clock::instant());
+        let limiter = Gcra::default();
+        let now = campanile_seam::clock::instant();
         for number in 0..10_000 {
             limiter.try_acquire(&number.to_string(), 1, now);
         }

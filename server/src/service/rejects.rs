@@ -37,9 +37,12 @@ impl Service {
         query: RejectQuery,
     ) -> ServiceResult<(Settled, Option<Vec<u8>>)> {
         self.authorize(&op::REPLAY_REJECTED, by, Some(&query.namespace)).await?;
-        let (namespace, source) = (query.namespace.clone(), query.source.clone());
+        let namespace = query.namespace.clone();
+        let source = query.source.clone();
         let (spec, (kept, mut next)) = self.read_rejected(query).await?;
-        let (mut settled, mut messages, mut bytes) = (Settled::default(), Vec::new(), 0);
+        let mut settled = Settled::default();
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         for KeptMessage { number, rejection, message } in kept {
             // A compressed message grows.
             if bytes >= limits::PAGE_BYTES {
@@ -54,8 +57,8 @@ impl Service {
                 Err((_, rejection)) => *settled.left.entry(rejection.message).or_default() += 1,
             }
         }
-        let (count, why) =
-            (messages.len(), "the namespace's quota does not allow so large a payload, or another request took it");
+        let count = messages.len();
+        let why = "the namespace's quota does not allow so large a payload, or another request took it";
         self.settle(by, namespace, EventAction::SettleRejected { source, messages }, (count, why), &mut settled)
             .await?;
         Ok((settled, next))
@@ -68,9 +71,12 @@ impl Service {
         query: RejectQuery,
     ) -> ServiceResult<(Settled, Option<Vec<u8>>)> {
         self.authorize(&op::PURGE_REJECTED, by, Some(&query.namespace)).await?;
-        let (namespace, source, mut settled) = (query.namespace.clone(), query.source.clone(), Settled::default());
+        let namespace = query.namespace.clone();
+        let source = query.source.clone();
+        let mut settled = Settled::default();
         let (_, (kept, next)) = self.read_rejected(query).await?;
-        let (count, messages) = (kept.len(), kept.into_iter().map(|kept| (kept.number, None)).collect());
+        let count = kept.len();
+        let messages = kept.into_iter().map(|kept| (kept.number, None)).collect();
         self.settle(by, namespace, EventAction::SettleRejected { source, messages }, (count, ""), &mut settled).await?;
         Ok((settled, next))
     }
@@ -84,7 +90,8 @@ impl Service {
 
 fn read_page(view: &View, query: &RejectQuery, first: u64) -> ServiceResult<Listed<KeptMessage>> {
     let from = query.from.as_ref().and_then(|from| from.first_chunk()).map_or(first, |from| u64::from_be_bytes(*from));
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for kept in view.kept_messages(&query.namespace, &query.source, from) {
         let kept = kept?;
         bytes += kept.message.bytes();
@@ -98,8 +105,13 @@ fn read_page(view: &View, query: &RejectQuery, first: u64) -> ServiceResult<List
 
 fn view_of(KeptMessage { rejection, message, .. }: KeptMessage) -> KeptMessageView {
     let mut view = KeptMessageView::default();
-    (view.id, view.at, view.code, view.detail) = (rejection.id, rejection.at, rejection.code, rejection.detail);
-    (view.topic, view.content_type, view.truncated) = (message.topic, message.content_type, message.is_cut);
+    view.id = rejection.id;
+    view.at = rejection.at;
+    view.code = rejection.code;
+    view.detail = rejection.detail;
+    view.topic = message.topic;
+    view.content_type = message.content_type;
+    view.truncated = message.is_cut;
     view.headers = message.headers.into_iter().collect();
     match String::from_utf8(message.body) {
         Ok(text) => view.body = Some(text),

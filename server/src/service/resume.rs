@@ -19,7 +19,8 @@ impl Service {
     pub async fn preview_resume(&self, by: &Principal) -> ServiceResult<ResumePreview> {
         self.authorize(&op::PREVIEW_RESUME, by, None).await?;
         self.barrier(Consistency::Linearizable).await?;
-        let (plans, now) = (self.plans.clone(), self.clock.now());
+        let plans = self.plans.clone();
+        let now = self.clock.now();
         self.read("", move |view| {
             let Some(held) = view.restored().filter(|_| view.is_held()) else { return Ok(ResumePreview::default()) };
             let gap = held.gap.map(|gap| Gap { until: Some(now), ..gap });
@@ -46,7 +47,8 @@ impl Preview<'_> {
         self.add_runs()?;
         for namespace in self.view.namespaces()?.into_keys() {
             preview.waiting_events += self.view.inbox(&namespace)?.backlog();
-            let (view, now) = (self.view, self.now);
+            let view = self.view;
+            let now = self.now;
             view.visit_due_matches(&namespace, now, |task, due_at, delayed| {
                 if delayed.fires_at(due_at, self.restored.gap) <= now {
                     self.add(ResumeAction::Fire, task, "the delay of an event's match has ended", (due_at, 1), None)?;
@@ -208,7 +210,8 @@ impl Preview<'_> {
     }
 
     fn add_delayed_jobs(&mut self) -> StoreResult<()> {
-        let (mut from, mut tasks) = (Timestamp::MIN, BTreeSet::new());
+        let mut from = Timestamp::MIN;
+        let mut tasks = BTreeSet::new();
         loop {
             // Many timers may share an instant, so a page ends with all of its last instant.
             let mut max = PAGE;

@@ -33,7 +33,8 @@ impl Service {
     ) -> ServiceResult<Triggered> {
         self.authorize(&op::RETRY_RUN, by, Some(&namespace)).await?;
         check_request(&request, self.level())?;
-        let (mut run, mut plan) = (self.view().run(id)?, RetryPlan::default());
+        let mut run = self.view().run(id)?;
+        let mut plan = RetryPlan::default();
         let has_pieces = |run: &Run| run.is_workflow() || run.details.journal.is_some() || request.force;
         if run.as_ref().is_none_or(has_pieces) {
             self.barrier(Consistency::Linearizable).await?;
@@ -186,7 +187,8 @@ fn retry_command(
     if request.from.is_some() || request.resend || !request.keep.is_empty() {
         return command(namespace, id, WorkflowAction::Retry(RetrySteps { idempotency, ..retry_steps(run, request) }));
     }
-    let (namespace, payload) = (namespace.to_owned(), request.payload.clone());
+    let namespace = namespace.to_owned();
+    let payload = request.payload.clone();
     if payload.is_none() && !request.force {
         return Command::RetryRun(Box::new(RetryRun { namespace, run: id, payload, idempotency }));
     }
@@ -208,7 +210,8 @@ fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<b
 }
 
 pub(super) fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
-    let (retry, mut plan) = (retry_steps(Some(run), request), RetryPlan::default());
+    let retry = retry_steps(Some(run), request);
+    let mut plan = RetryPlan::default();
     let Some(task) = view.task(run.task)? else { return Ok(plan) };
     let payload = if retry.payload.is_some() {
         retry.payload.clone()

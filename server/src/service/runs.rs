@@ -219,7 +219,8 @@ pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunV
     let summary = RunView::new(run, Some(task));
     let Some(workflow) = workflow else { return Ok(summary) };
     let ending = workflow.outcome.filter(|_| !summary.state.is_finished());
-    let (paused, failed_undos) = (workflow.paused, workflow.failed_undos);
+    let paused = workflow.paused;
+    let failed_undos = workflow.failed_undos;
     let error = (ending == Some(RunState::Failed)).then(|| workflow.error.clone()).or(summary.error.clone());
     Ok(RunView { steps: Some(workflow.step_counts()), error, paused, ending, failed_undos, ..summary })
 }
@@ -227,8 +228,10 @@ pub(super) fn summary(view: &View, run: Run, task: String) -> ServiceResult<RunV
 /// Reads a page of child runs. The page ends early if their outputs reach the size limit.
 fn parts_of(view: &View, parent: &Run, max: usize, after: Option<Vec<u8>>) -> ServiceResult<Listed<RunView>> {
     let page = view.parts_of(parent, after.as_deref(), max)?;
-    let (full_len, mut next) = (page.items.len(), page.next);
-    let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);
+    let full_len = page.items.len();
+    let mut next = page.next;
+    let mut items = Vec::with_capacity(full_len);
+    let mut bytes = 0;
     for run in page.items {
         // The task of a child run has no name but its id.
         let task = run.task.to_string();

@@ -42,7 +42,8 @@ impl RunAction {
     }
 
     fn command(self, namespace: &str, item: &SelectedRun) -> Command {
-        let (namespace, run) = (namespace.to_owned(), item.run);
+        let namespace = namespace.to_owned();
+        let run = item.run;
         match self {
             Self::Cancel => Command::CancelRun { namespace, run },
             Self::Move => Command::MoveRun { namespace, run },
@@ -128,7 +129,8 @@ fn filter_of(
         let message = format!("{max} is not between 1 and {}", limits::PAGE_ITEMS);
         return Err(ServiceError::field(Code::LimitExceeded, "max", message));
     }
-    let (labels, run_labels) = (labels.into_iter().collect(), run_labels.into_iter().collect());
+    let labels = labels.into_iter().collect();
+    let run_labels = run_labels.into_iter().collect();
     Ok(RunFilter {
         namespace,
         states: action.states(&states)?,
@@ -263,5 +265,6 @@ fn refusal(view: &View, action: RunAction, run: &Run) -> ServiceResult<Option<Re
 }
 
 fn leave(item: &mut SelectedRun, rejection: Rejection) {
-    (item.code, item.detail) = (Some(rejection.code.as_str().to_owned()), Some(rejection.message));
+    item.code = Some(rejection.code.as_str().to_owned());
+    item.detail = Some(rejection.message);
 }

@@ -30,7 +30,8 @@ impl Service {
         if distinct.is_empty() {
             return vec![None; specs.len()];
         }
-        let (now, owned_namespace) = (self.clock.now(), namespace.to_owned());
+        let now = self.clock.now();
+        let owned_namespace = namespace.to_owned();
         let scan = self.read(namespace, move |view| unmatched_selectors(view, &owned_namespace, distinct, now));
         let unmatched = seam::timeout(WARNING_TIMEOUT, scan).await.and_then(Result::ok).unwrap_or_default();
         let is_unmatched =

@@ -59,7 +59,8 @@ mod tests {
 
     #[tokio::test]
     async fn requests_that_came_during_a_scan_share_the_next_that_succeeds() {
-        let (scans, (finish, finished)) = (SharedScans::default(), oneshot::channel());
+        let scans = SharedScans::default();
+        let (finish, finished) = oneshot::channel();
         let mut requests: Vec<BoxFuture<Result<u8, ()>>> = vec![scans.run("a", finished.map(Result::unwrap)).boxed()];
         for (query, result) in [("a", Err(())), ("a", Ok(2)), ("a", Ok(3)), ("b", Ok(4))] {
             requests.push(scans.run(query, ready(result)).boxed());

@@ -75,7 +75,8 @@ impl<'a> StepReader<'a> {
                 self.view.step_row(self.run.id, StepKey::whole(step))?.items.map_or(0, |items| items.counts.total)
             }
         };
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for position in first..total {
             if page.len() == query.max || bytes >= knob!(PageBytes, limits::PAGE_BYTES) {
                 return Ok((page, Some(position.to_be_bytes().to_vec())));
@@ -91,7 +92,8 @@ impl<'a> StepReader<'a> {
 
     /// Describes a step, an item or an undo.
     pub fn view(&self, key: StepKey) -> ServiceResult<StepView> {
-        let (definition, row) = (self.view.compiled_step(&self.run, key.step)?, self.view.step_row(self.run.id, key)?);
+        let definition = self.view.compiled_step(&self.run, key.step)?;
+        let row = self.view.step_row(self.run.id, key)?;
         let state = match key.part {
             StepPart::Whole => self.run.state_of(key.step, &row),
             StepPart::Item(_) if row.stage == StepStage::Waiting => {
@@ -110,7 +112,8 @@ impl<'a> StepReader<'a> {
         let mut view = StepView::new(definition.name.clone(), state);
         if key.part == StepPart::Whole {
             view.needs = self.view.step_edges(&self.run, key.step)?.needs;
-            (view.optional, view.finally) = (definition.optional, key.step >= self.run.graph.steps);
+            view.optional = definition.optional;
+            view.finally = key.step >= self.run.graph.steps;
             view.rounds = definition.action.repeat.as_ref().map(|_| row.rounds);
         }
         if let Some(signal) = definition.signal().filter(|_| key.part == StepPart::Whole) {
@@ -131,10 +134,14 @@ impl<'a> StepReader<'a> {
             view.output = self.view.step_output(self.run.id, key, &row)?;
         }
         view.why = Some(self.why(key, &view, &definition, &row)?).filter(|why| !why.is_empty());
-        (view.item, view.run, view.kept) = (key.item_index(), row.run, row.kept);
-        (view.started_at, view.finished_at, view.until) =
-            (row.started_at, row.finished_at.filter(|_| state.has_ended() || key.is_undo()), row.until);
-        (view.stale, view.work_id) = (row.history.is_stale && state == StepState::Succeeded, row.work.id);
+        view.item = key.item_index();
+        view.run = row.run;
+        view.kept = row.kept;
+        view.started_at = row.started_at;
+        view.finished_at = row.finished_at.filter(|_| state.has_ended() || key.is_undo());
+        view.until = row.until;
+        view.stale = row.history.is_stale && state == StepState::Succeeded;
+        view.work_id = row.work.id;
         if view.stale {
             view.why = Some("it keeps a result that was made from another input".to_owned());
         } else if state == StepState::Succeeded && !key.is_undo() && self.is_outlived(key, &definition, &row)? {

@@ -36,7 +36,9 @@ impl Service {
         }
         check_namespace(&self.view(), &worker.namespace)?;
 
-        let (mut response, mut commands, mut waiting) = (StepsResponse::default(), Vec::new(), Vec::new());
+        let mut response = StepsResponse::default();
+        let mut commands = Vec::new();
+        let mut waiting = Vec::new();
         let mut room = knob!(PageBytes, limits::PAGE_BYTES) as u64;
         let mut repeats = Repeats::default();
         for item in runs {
@@ -47,7 +49,9 @@ impl Service {
                     continue;
                 }
             };
-            let (run, token, view) = (item.run, item.token, self.view());
+            let run = item.run;
+            let token = item.token;
+            let view = self.view();
             let held = self.forbidden(by, &worker.namespace, run)?.map_or_else(|| held_run(&view, &worker, &item), Err);
             let result = match (held, item.after) {
                 (Err(error), _) => refused_steps(run, naming(item.steps.first().map(|it| &it.step), error)),
@@ -138,7 +142,8 @@ fn held_run(view: &View, worker: &WorkerName, item: &RunSteps) -> ServiceResult<
 
 /// Reads at least one step, and more while the response has `room` in bytes.
 fn read_page(view: &View, run: &Run, after: u32, room: &mut u64) -> StoreResult<RunStepsResult> {
-    let (journal, mut rows) = (view.chains().journal(run)?.unwrap_or_default(), Vec::new());
+    let journal = view.chains().journal(run)?.unwrap_or_default();
+    let mut rows = Vec::new();
     for row in view.chains().rows(&journal, after).take(limits::PAGE_ITEMS) {
         let row = row?;
         *room = room.saturating_sub(row.bytes());
@@ -159,7 +164,10 @@ fn result_of(run: RunId, reply: StepsReply, error: Option<ServiceError>) -> RunS
     let mut result = RunStepsResult::default();
     match error {
         Some(error) => result = refused_steps(run, error),
-        None => (result.run, result.status) = (run, 200),
+        None => {
+            result.run = run;
+            result.status = 200;
+        }
     }
     result.steps = reply.rows.into_iter().map(|row| row.view(run)).collect();
     result.attempts_left = reply.attempts_left;
@@ -171,8 +179,10 @@ fn result_of(run: RunId, reply: StepsReply, error: Option<ServiceError>) -> RunS
 
 pub fn refused_steps(run: RunId, error: ServiceError) -> RunStepsResult {
     let mut result = RunStepsResult::default();
-    (result.run, result.status) = (run, error.status().as_u16());
-    (result.code, result.detail) = (Some(error.0.code.as_str().to_owned()), Some(error.detail()));
+    result.run = run;
+    result.status = error.status().as_u16();
+    result.code = Some(error.0.code.as_str().to_owned());
+    result.detail = Some(error.detail());
     result
 }
 

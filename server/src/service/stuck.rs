@@ -167,7 +167,8 @@ fn failed_backup(view: &View, task: &TaskState) -> ServiceResult<Option<Warning>
 
 /// Names the oldest run of each task that has work in doubt or owes an undo, for the first tasks that have one.
 pub(super) fn unsettled_runs(view: &View, namespace: &str) -> ServiceResult<Vec<Finding>> {
-    let (mut findings, mut from) = (Vec::new(), TaskId::default());
+    let mut findings = Vec::new();
+    let mut from = TaskId::default();
     while let Some((task, run)) =
         view.next_unsettled(namespace, from)?.filter(|_| findings.len() < limits::PAGE_ITEMS_DEFAULT)
     {

@@ -134,8 +134,10 @@ impl Service {
         self.authorize(&op::PREVIEW_TASK, by, Some(&task.namespace)).await?;
         check_preview_count(count)?;
         self.barrier(consistency).await?;
-        let (namespace, task) = (task.namespace.clone(), task.clone());
-        let (plans, now) = (self.plans.clone(), self.clock.now());
+        let namespace = task.namespace.clone();
+        let task = task.clone();
+        let plans = self.plans.clone();
+        let now = self.clock.now();
         let preview = self.read(&namespace, move |view| {
             let state = find_task(view, &task)?;
             let planned =
@@ -162,7 +164,8 @@ impl Service {
         }
         check_preview_count(count)?;
         let spec = definition.into_spec();
-        let (namespace, now) = (task.namespace.clone(), self.clock.now());
+        let namespace = task.namespace.clone();
+        let now = self.clock.now();
         self.check_namespace(&namespace).await?;
         if !spec.calendars().is_empty() {
             self.barrier(Consistency::Linearizable).await?;
@@ -255,8 +258,10 @@ fn task_page(
     const READ_BATCH: usize = 16;
     check_namespace(view, &query.namespace)?;
     let page = view.list_tasks(&query)?;
-    let (full_len, mut next) = (page.items.len(), page.next);
-    let (mut items, mut bytes) = (Vec::with_capacity(full_len), 0);
+    let full_len = page.items.len();
+    let mut next = page.next;
+    let mut items = Vec::with_capacity(full_len);
+    let mut bytes = 0;
     'page: for states in page.items.chunks(READ_BATCH) {
         let versions: Vec<_> = states.iter().map(|state| (state.id, state.version)).collect();
         for (state, spec) in states.iter().zip(view.specs(&versions)?) {
@@ -297,7 +302,9 @@ mod tests {
         for number in 0..20 {
             node.put(&format!("{number:02}"), spec.clone()).await;
         }
-        let (view, mut after, mut pages) = (node.replica.store().view(), None, Vec::new());
+        let view = node.replica.store().view();
+        let mut after = None;
+        let mut pages = Vec::new();
         loop {
             let (items, next) =
                 task_page(&PlanCache::default(), &view, TaskQuery { after, ..TaskQuery::default() }, None).unwrap();

@@ -49,7 +49,8 @@ fn spec_of(view: &View, work: &UnsettledWork) -> StoreResult<Option<TaskSpec>> {
 pub(super) fn undone_before(view: &View, id: RunId, step: &str) -> StoreResult<Option<Warning>> {
     let Some(run) = view.chains().workflow(id)? else { return Ok(None) };
     let mut next = view.step_number(&run, step)?.map(|number| (run, number));
-    let (mut names, mut top) = (Vec::new(), id);
+    let mut names = Vec::new();
+    let mut top = id;
     while let Some((run, number)) = next.take() {
         for before in ancestors(view, &run, number)?.iter().filter(|before| *before != number) {
             let definition = view.compiled_step(&run, before)?;

@@ -77,11 +77,15 @@ impl Service {
         if let Subject::Run(id) = subject {
             let view = self.view();
             let (run, task) = find_run(&view, &watch.query.namespace, id)?;
-            (watch.run, watch.had_ended) = (Some(id), run.state.is_finished());
+            watch.run = Some(id);
+            watch.had_ended = run.state.is_finished();
             watch.track(id);
             if after.is_none() {
-                (watch.position, watch.is_over) = (EventId::last_of(view.index()), watch.had_ended);
-                let (state, attempt, at) = (run.state, run.attempt, run.finished_at.unwrap_or(view.time()));
+                watch.position = EventId::last_of(view.index());
+                watch.is_over = watch.had_ended;
+                let state = run.state;
+                let attempt = run.attempt;
+                let at = run.finished_at.unwrap_or(view.time());
                 let workflow_run = run.step().map(|step| step.run);
                 current = Some(RunEvent { id: watch.position, run: id, task, state, attempt, at, workflow_run });
             }
@@ -96,7 +100,9 @@ impl Service {
     }
 
     async fn running_runs(&self, by: &Principal, namespace: &str, subject: Subject) -> ServiceResult<Vec<RunId>> {
-        let (namespace, max, local) = (namespace.to_owned(), limits::WATCHED_RUNS, Consistency::Stale);
+        let namespace = namespace.to_owned();
+        let max = limits::WATCHED_RUNS;
+        let local = Consistency::Stale;
         let (runs, _) = match subject {
             Subject::Namespace => {
                 let filter = RunFilter { namespace, states: vec![RunState::Running], max, ..RunFilter::default() };
@@ -133,7 +139,8 @@ impl Service {
             // Another task has taken the name meanwhile, and the page may lack its events.
             page.next = page.items.last().map_or(watch.position, |event| event.id);
         }
-        (watch.position, watch.is_over) = (page.next, watch.had_ended && page.items.is_empty());
+        watch.position = page.next;
+        watch.is_over = watch.had_ended && page.items.is_empty();
         let mut updates = Vec::new();
         for event in page.items {
             if watch.run.is_some_and(|run| event.run != run && event.workflow_run != Some(run)) {

@@ -131,7 +131,8 @@ impl Service {
             let asking = seam::timeout(NODE_TIMEOUT, self.log_on(node, run, attempt, from, Millis(0)));
             if is_down(node) { None } else { asking.await?.ok() }
         };
-        let (mut lines, mut unreachable) = (BTreeMap::new(), Vec::new());
+        let mut lines = BTreeMap::new();
+        let mut unreachable = Vec::new();
         for (node, reply) in members.iter().zip(join_all(members.iter().copied().map(ask)).await) {
             match reply {
                 Some(log) => lines.extend(log.into_iter().flat_map(|log| log.items).map(|line| (line.number, line))),
@@ -146,7 +147,8 @@ impl Service {
 
 fn check_lines(RunLines { lines, .. }: &RunLines) -> Result<(), Rejection> {
     if let Some(line) = lines.iter().find(|line| line.text.len() > limits::LOG_LINE_BYTES) {
-        let (number, bytes) = (line.number, line.text.len());
+        let number = line.number;
+        let bytes = line.text.len();
         let message = format!("line {number} has {bytes} bytes, the limit is {}", limits::LOG_LINE_BYTES);
         return Err(Rejection::new(Code::LimitExceeded, message));
     }

@@ -27,7 +27,8 @@ impl Service {
         self.authorize(&op::LIST_WORKERS, by, Some(&query.namespace)).await?;
         check_page_size(query.max)?;
         self.barrier(consistency).await?;
-        let (now, namespace) = (self.clock.now(), query.namespace.clone());
+        let now = self.clock.now();
+        let namespace = query.namespace.clone();
         let page = self.read(&namespace, move |view| {
             check_namespace(view, &query.namespace)?;
             let page = view.list_workers(&query)?;
@@ -96,7 +97,8 @@ impl Service {
         for namespace in self.view().namespaces()?.into_keys() {
             let mut query = WorkerQuery { namespace, after: None, max: WORKER_BATCH };
             loop {
-                let (view, now) = (self.view(), self.clock.now());
+                let view = self.view();
+                let now = self.clock.now();
                 let page = view.list_workers(&query)?;
                 let silent = page.items.iter().filter(|(_, row)| row.has_expired(retention, now, Level::NEWEST));
                 let name = |(name, _): &(String, WorkerState)| WorkerName {
@@ -137,7 +139,8 @@ fn touch_interval(view: &View, queues: Vec<(String, String)>) -> Result<Duration
     let mut interval = MAX_TOUCH_INTERVAL;
     for (namespace, queue) in queues {
         if let Some(queue) = view.queue(&namespace, &queue)? {
-            let (lost_after, weak_after) = (queue.settings.lost_after(), queue.settings.weak_after());
+            let lost_after = queue.settings.lost_after();
+            let weak_after = queue.settings.weak_after();
             interval = interval.min(lost_after.to_std() / 3).min(weak_after.to_std() / 2);
         }
     }

@@ -81,7 +81,9 @@ impl Service {
         check_json_bytes("output", output.as_ref(), limits::SIGNAL_BYTES)?;
         check_bytes("key", key.as_deref().unwrap_or_default(), limits::IDEMPOTENCY_KEY_BYTES)?;
         let signal = SentSignal { name: &step, key: key.as_deref(), answer: Ok((output.as_ref(), &comment)) };
-        let (step, output, comment) = (step.clone(), output.clone(), comment.clone());
+        let step = step.clone();
+        let output = output.clone();
+        let comment = comment.clone();
         let action = match key.clone() {
             Some(key) => WorkflowAction::SignalWithKey { step, output, comment, key },
             None if comment.is_empty() => WorkflowAction::Signal { step, output },
@@ -103,7 +105,8 @@ impl Service {
         self.authorize(&op::REJECT_STEP, by, Some(namespace)).await?;
         let reason = text::shorten(reason, limits::ERROR_BYTES);
         let signal = SentSignal { name: &step, key: None, answer: Err(&reason) };
-        let (step, reason) = (step.clone(), reason.clone());
+        let step = step.clone();
+        let reason = reason.clone();
         let action = if self.may_fail_step(by, namespace, run, &step).await? {
             WorkflowAction::FailStep { step, reason }
         } else {
@@ -136,7 +139,8 @@ impl Service {
     ) -> ServiceResult<StepView> {
         // The same signal can be sent again, so an error from here on is safe to retry.
         self.barrier(Consistency::Linearizable).await?;
-        let (view, step) = (self.view(), signal.name);
+        let view = self.view();
+        let step = signal.name;
         let (run, _) = find_run(&view, namespace, view.chains().signalled_run(run, namespace, view.level())?)?;
         let signalled = if run.details.journal.is_some() {
             journals::signalled(&view, &run, signal)?

@@ -33,7 +33,8 @@ impl Certificates {
     pub async fn watch(self, clock: Clock) -> ! {
         let mut warned_at = None;
         loop {
-            let (now, instant) = (clock.now(), clock.instant());
+            let now = clock.now();
+            let instant = clock.instant();
             let should_warn = warned_at.is_none_or(|at| instant.saturating_duration_since(at) >= WARN_INTERVAL);
             for (certificate, tls) in self.0.iter().filter(|_| should_warn) {
                 let Some(Validity { expires_at, renew_at }) = tls.validity() else { continue };
@@ -67,7 +68,8 @@ mod tests {
         write_certificate(2099);
         let files = TlsFiles { cert: cert.clone(), key: key.clone(), ca: None, are_mutual: false };
         let tls = Tls::load(files).unwrap();
-        let (certificates, metrics) = (Certificates::new(Some(tls.clone()), None), Metrics::default());
+        let certificates = Certificates::new(Some(tls.clone()), None);
+        let metrics = Metrics::default();
         for (year, until) in [(2100, "4102444800"), (2101, "4133980800")] {
             write_certificate(year);
             tls.reload().unwrap();

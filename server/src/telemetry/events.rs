@@ -64,7 +64,8 @@ impl EventMetrics {
         [&self.accepted, &self.dropped].into_iter().for_each(Family::clear);
         [&self.stored, &self.backlog, &self.pending, &self.unfired].into_iter().for_each(Family::clear);
         for (namespace, inbox) in inboxes {
-            let (labels, view) = (InboxLabels { namespace }, InboxView::from(inbox));
+            let labels = InboxLabels { namespace };
+            let view = InboxView::from(inbox);
             for (counter, value) in [(&self.accepted, inbox.next), (&self.dropped, view.dropped)] {
                 counter.get_or_create(&labels).inc_by(value);
             }

@@ -127,8 +127,8 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("campanile");
         let events = super::events::EventMetrics::new(&mut registry);
         let backups = super::backups::BackupMetrics::new(&mut registry);
-        let (runs, queues) =
-            (super::runs::RunMetrics::new(&mut registry), super::queues::QueueMetrics::new(&mut registry));
+        let runs = super::runs::RunMetrics::new(&mut registry);
+        let queues = super::queues::QueueMetrics::new(&mut registry);
         let mut registrar = Registrar { registry: &mut registry };
         let held = registrar.gauge("held", "1 while a restored cluster fires nothing");
         let build = registrar.text_gauges("build_info", "version", "1, with the version of this build");
@@ -187,7 +187,8 @@ impl Default for Metrics {
         let tasks = registrar.gauge("tasks", "Tasks in the cluster");
         let live_runs = registrar.gauge("live_runs", "Runs that have not finished");
 
-        let (namespace_tasks, namespace_live_runs) = (Family::default(), Family::default());
+        let namespace_tasks = Family::default();
+        let namespace_live_runs = Family::default();
         registrar.registry.register("namespace_tasks", "Tasks in a namespace", namespace_tasks.clone());
         registrar.registry.register(
             "namespace_live_runs",
@@ -311,7 +312,8 @@ impl Metrics {
             let name = format!("campanile_raft_{name}");
             let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name}_total {value}");
         }
-        let (name, (below, count, sum)) = ("campanile_raft_heartbeat_seconds", raft.heartbeats.snapshot());
+        let name = "campanile_raft_heartbeat_seconds";
+        let (below, count, sum) = raft.heartbeats.snapshot();
         let help = "Time from this leader's Raft heartbeat to a follower's response";
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
         for (bound, below) in below {
@@ -472,7 +474,8 @@ mod tests {
         for line in types {
             let (name, kind) = line.split_once(' ').unwrap();
             let suffix = if kind == "counter" { "_total" } else { "" };
-            let (plain, labelled) = (format!("| `{name}{suffix}` | {kind} |"), format!("| `{name}{suffix}{{"));
+            let plain = format!("| `{name}{suffix}` | {kind} |");
+            let labelled = format!("| `{name}{suffix}{{");
             assert!(guide.contains(&plain) || guide.contains(&labelled), "docs/reference/metrics.md lacks {plain}");
         }
         assert!(text.ends_with("# EOF\n"), "{text}");

@@ -33,7 +33,8 @@ pub fn error_of(run: &Run) -> &str {
 
 pub async fn write(path: PathBuf, mut effects: EffectStream, replica: Replica, tracer: Tracer) -> StoreResult<()> {
     // After a crash, the node applies entries again that it has written lines for.
-    let (own_path, mut has_gap) = (path.clone(), false);
+    let own_path = path.clone();
+    let mut has_gap = false;
     let last = seam::run_blocking(move || last_line(&own_path)).await.ok().flatten();
     while let Some(event) = effects.next().await {
         let EffectEvent::Effects(effects) = event else {
@@ -69,7 +70,8 @@ fn append(path: &Path, text: &str) -> io::Result<()> {
 /// Returns the log index and the time of the last run in the file.
 fn last_line(path: &Path) -> Option<(u64, campanile_model::Timestamp)> {
     let length = path.metadata().ok().filter(|data| data.is_file() && path != Path::new(STANDARD_OUTPUT))?.len();
-    let (mut file, mut end) = (File::open(path).ok()?, Vec::new());
+    let mut file = File::open(path).ok()?;
+    let mut end = Vec::new();
     file.seek(SeekFrom::Start(length.saturating_sub(LINE_BYTES))).and_then(|_| file.read_to_end(&mut end)).ok()?;
     end.rsplit(|byte| *byte == b'\n').find_map(|line| {
         let line: Value = serde_json::from_slice(line).ok()?;
@@ -81,7 +83,8 @@ fn last_line(path: &Path) -> Option<(u64, campanile_model::Timestamp)> {
 fn describe(view: &View, tracer: &Tracer, change: &RunChange) -> StoreResult<Value> {
     let RunChange { index, at, run, state, attempt, workflow_run, .. } = *change;
     let mut line = json!({"time": at, "run": run, "state": state, "attempts": attempt, "workflow_run": workflow_run});
-    let (run, task) = (view.run(run)?, view.task(change.task)?);
+    let run = view.run(run)?;
+    let task = view.task(change.task)?;
     if let Some(task) = &task {
         let name = task.display_name();
         line["namespace"] = task.namespace.as_str().into();

@@ -146,7 +146,8 @@ impl RunMetrics {
             self.occurrences.get_or_create(&pair(namespace, "outcome", outcome)).inc_by(count);
         }
         for runs in activity.ended.chunk_by(|left, right| (left.target, left.state) == (right.target, right.state)) {
-            let (target, result) = (runs[0].target, runs[0].state.as_str());
+            let target = runs[0].target;
+            let result = runs[0].state.as_str();
             if let steps @ 1.. = runs.iter().filter(|run| run.is_step).count() {
                 self.steps.get_or_create(&pair(namespace, "result", result)).inc_by(steps as u64);
             }

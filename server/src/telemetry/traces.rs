@@ -84,7 +84,8 @@ impl Tracer {
 
     /// Returns the context of a new span for a request, if its trace is recorded.
     pub fn sample_request(&self, parent: Option<SpanContext>) -> Option<SpanContext> {
-        let (exporter, mut rng) = (self.exporter.as_ref()?, seam::rng());
+        let exporter = self.exporter.as_ref()?;
+        let mut rng = seam::rng();
         let trace = parent.map_or_else(|| rng.random::<u128>() | 1, |parent| parent.trace);
         exporter.is_sampled(trace, parent).then(|| SpanContext {
             trace,

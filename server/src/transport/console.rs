@@ -41,7 +41,8 @@ impl Asset {
             Some("svg") => "image/svg+xml",
             _ => "text/plain; charset=utf-8",
         };
-        let (plain, mut gzip) = (file.contents(), Vec::new());
+        let plain = file.contents();
+        let mut gzip = Vec::new();
         GzEncoder::new(plain, Compression::default()).read_to_end(&mut gzip).expect("reading from memory cannot fail");
         Self { content_type, etag: format!("W/\"{:016x}\"", xxh3_64(plain)), plain, gzip: gzip.into() }
     }

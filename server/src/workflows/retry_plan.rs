@@ -50,7 +50,9 @@ pub fn plan_steps(
 
 pub fn planned_step(step: String, action: &str, why: impl Into<String>) -> PlannedStep {
     let mut planned = PlannedStep::default();
-    (planned.step, planned.action, planned.why) = (step, action.to_owned(), why.into());
+    planned.step = step;
+    planned.action = action.to_owned();
+    planned.why = why.into();
     planned
 }
 
@@ -107,7 +109,8 @@ impl<'s> Walk<'s> {
         let context = WorkflowContext { version, ..source.context.clone() };
         let mut run = WorkflowRun::new(RETRY, context, view.graph_header(source.context.task, version)?);
         let payload = if payload.is_some() { payload } else { view.workflow_payload(&run)? };
-        (run.recovery.payload, run.recovery.options) = (EventKey::of(payload.as_ref()), options);
+        run.recovery.payload = EventKey::of(payload.as_ref());
+        run.recovery.options = options;
         let has_new_payload = run.recovery.payload != EventKey::of(view.workflow_payload(source)?.as_ref());
         run.chain = Some(Chain { has_new_payload, seals, only_undoes: false, ..source.chain.unwrap_or_default() });
         run.retry =
@@ -155,7 +158,8 @@ impl Planner<'_> {
         let mut ended_needs = BTreeMap::<u32, u32>::new();
         let first = self.plan.steps.len();
         while let Some((number, join)) = ready.pop_front() {
-            let (step, edges) = (self.view.compiled_step(&walk.run, number)?, self.view.step_edges(&walk.run, number)?);
+            let step = self.view.compiled_step(&walk.run, number)?;
+            let edges = self.view.step_edges(&walk.run, number)?;
             let needs: Vec<&Outlook> = edges.needs.iter().filter_map(|need| walk.steps.get(need)).collect();
             let skipped = needs.iter().filter(|need| matches!(need.result, Some((StepState::Skipped, _)))).count();
             let is_skipped = skipped > 0 && (join == Join::Strict || (join == Join::All && skipped == needs.len()));
@@ -175,7 +179,8 @@ impl Planner<'_> {
             };
             let mut outlook = self.step(&walk, step.numbered(number), before)?;
             if may_fail_join && !outlook.is_copied {
-                (outlook.result, outlook.is_certain) = (None, false);
+                outlook.result = None;
+                outlook.is_certain = false;
             }
             walk.steps.insert(step.name, outlook);
             for next in edges.successors {
@@ -204,8 +209,12 @@ impl Planner<'_> {
 
     /// Plans a step. `outlook` has what its needs decide.
     fn step(&mut self, walk: &Walk<'_>, step: NumberedStep<'_>, mut outlook: Outlook) -> StoreResult<Outlook> {
-        let (view, source, name) = (self.view, walk.source, walk.prefix.clone() + &step.name);
-        let (mut records, mut has_effect, mut is_fallback) = (Vec::new(), false, false);
+        let view = self.view;
+        let source = walk.source;
+        let name = walk.prefix.clone() + &step.name;
+        let mut records = Vec::new();
+        let mut has_effect = false;
+        let mut is_fallback = false;
         let is_repeated = walk.run.retry.as_ref().is_some_and(|retry| retry.from.contains(step.number));
         if let Some(number) = view.step_number(source, &step.name)?
             && let Some(old) = Some(view.compiled_step(source, number)?).filter(|old| step.accepts_result_of(old))
@@ -251,7 +260,9 @@ impl Planner<'_> {
         if has_effect && is_repeated && may_be_skipped && !is_undone {
             self.notes.left_out.push(name.clone());
         }
-        let (at, mut lines, mut outputs) = (self.plan.steps.len(), Vec::<PlannedStep>::new(), Some(Vec::new()));
+        let at = self.plan.steps.len();
+        let mut lines = Vec::<PlannedStep>::new();
+        let mut outputs = Some(Vec::new());
         for piece in pieces {
             let is_dropped = matches!(piece.0, Place::Dropped { .. });
             let (mut line, output) = self.piece(walk, step, piece, &mut outlook)?;
@@ -322,7 +333,9 @@ impl Planner<'_> {
         earlier: u32,
         outlook: &mut Outlook,
     ) -> StoreResult<bool> {
-        let (view, source, key) = (self.view, walk.source, StepKey::whole(earlier));
+        let view = self.view;
+        let source = walk.source;
+        let key = StepKey::whole(earlier);
         if outlook.result.is_some() {
             return Ok(false);
         }
@@ -336,7 +349,8 @@ impl Planner<'_> {
             }
             Some(Replaced::Lost) => planned_step(walk.prefix.clone() + &step.name, "skip", "another step was first"),
             Some(Replaced::Stop(number, reason)) => {
-                let (name, planned) = (view.compiled_step(&walk.run, number)?.name, Plan::Stop(reason));
+                let name = view.compiled_step(&walk.run, number)?.name;
+                let planned = Plan::Stop(reason);
                 let mut line = describe(&(walk.prefix.clone() + &name), planned, WorkState::NotMade);
                 self.stop(
                     &mut line,
@@ -369,7 +383,9 @@ impl Planner<'_> {
         old: NumberedStep<'_>,
         outlook: &mut Outlook,
     ) -> StoreResult<bool> {
-        let (view, source, key) = (self.view, walk.source, StepKey::whole(old.number));
+        let view = self.view;
+        let source = walk.source;
+        let key = StepKey::whole(old.number);
         let row = view.step_row(source.id, key)?;
         let state = row.stage.state();
         let is_unchanged = match old.for_each {
@@ -447,10 +463,12 @@ impl Planner<'_> {
         list: &[Json],
         records: Vec<(StepKey, Recorded)>,
     ) -> StoreResult<Vec<Piece>> {
-        let (view, source) = (self.view, walk.source.id);
+        let view = self.view;
+        let source = walk.source.id;
         let old_list = records.first().map(|(key, _)| view.step_input(source, key.step)).transpose()?;
         let old_list = old_list.flatten().map(|list| list.items()).unwrap_or_default();
-        let (mut earlier, mut carried) = (Vec::new(), Vec::new());
+        let mut earlier = Vec::new();
+        let mut carried = Vec::new();
         for (key, found) in records {
             let value = match key.item_index() {
                 Some(index) => old_list.get(index as usize).cloned(),
@@ -475,7 +493,8 @@ impl Planner<'_> {
             }
         }
         let old_values: BTreeSet<_> = old_list.iter().map(|item| EventKey::of(Some(item)).0).collect();
-        let (mut pieces, mut has_new_item) = (Vec::new(), false);
+        let mut pieces = Vec::new();
+        let mut has_new_item = false;
         for (index, (item, position)) in list.iter().zip(matched).enumerate() {
             let record = position.and_then(|position| carried[position].take());
             has_new_item |= record.is_none() && !old_values.contains(&EventKey::of(Some(item)).0);
@@ -494,7 +513,9 @@ impl Planner<'_> {
         (place, record): Piece,
         outlook: &mut Outlook,
     ) -> StoreResult<(PlannedStep, Option<Option<Json>>)> {
-        let (view, run, name) = (self.view, &walk.run, walk.prefix.clone() + &step.name);
+        let view = self.view;
+        let run = &walk.run;
+        let name = walk.prefix.clone() + &step.name;
         let (key, Recorded { row, child, output, .. }) = record.unwrap_or((StepKey::whole(0), Recorded::default()));
         let input = match (&place, &step.action.with) {
             (Place::In(item), Some(with)) => {
@@ -589,7 +610,8 @@ impl Planner<'_> {
         (child, payload): (&WorkflowRun, Option<Json>),
         is_certain: bool,
     ) -> StoreResult<()> {
-        let (chains, run) = (self.view.chains(), &parent.run);
+        let chains = self.view.chains();
+        let run = &parent.run;
         let task = chains.task_of(run.version(), &run.context.namespace, &step.action)?;
         let Some(task) = task.filter(|it| it.id == child.context.task && it.flow.iter().any(|it| it.is_workflow))
         else {

@@ -24,7 +24,8 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
         return Ok(found);
     }
     let successors = |step| Ok(view.step_edges(run, step)?.successors.iter().map(|next| next.step).collect());
-    let (behind, mut read) = (closure(vec![step], successors)?, Vec::new());
+    let behind = closure(vec![step], successors)?;
+    let mut read = Vec::new();
     for step in behind.iter() {
         read.extend(reads(view, run, step)?);
     }
@@ -32,7 +33,8 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
         read.extend(view.step_row(run.id, StepKey::whole(step))?.history.accepted.map(|_| step));
     }
     for step in closure(read, |step| reads(view, run, step))?.iter() {
-        let (definition, whole) = (view.compiled_step(run, step)?, view.step_row(run.id, StepKey::whole(step))?);
+        let definition = view.compiled_step(run, step)?;
+        let whole = view.step_row(run.id, StepKey::whole(step))?;
         let items = (0..whole.item_rows()).map(|position| view.step_row(run.id, whole.item_key(step, position)));
         for row in items.chain([Ok(whole.clone())]) {
             let row = row?;

@@ -115,7 +115,8 @@ impl Variables<'_> {
 
     /// Returns the value of `run.id`.
     fn input_run(&self) -> StoreResult<RunId> {
-        let (run, view) = (self.run, self.view);
+        let run = self.run;
+        let view = self.view;
         Ok(match self.key.filter(|_| run.retry.is_some()) {
             Some(key) if key.is_undo() => view.step_row(run.id, key.undone())?.work.run.unwrap_or(run.id),
             Some(key) => {
@@ -128,17 +129,19 @@ impl Variables<'_> {
     /// For the undo of a result from an earlier run: returns that run and the number of a step in it, if the step had
     /// succeeded before the result was made. It may have run again since.
     fn earlier_source(&self, name: &str) -> StoreResult<Option<(WorkflowRun, u32)>> {
-        let (run, view) = (self.run, self.view);
+        let run = self.run;
+        let view = self.view;
         let Some(key) = self.key.filter(|key| key.is_undo() && run.retry.is_some()) else { return Ok(None) };
-        let (own, result) = (view.compiled_step(run, key.step)?, view.step_row(run.id, key.undone())?);
+        let own = view.compiled_step(run, key.step)?;
+        let result = view.step_row(run.id, key.undone())?;
         let maker = if result.record.holds_latest || own.is_repeatable { result.work.since } else { result.work.run };
         let maker = maker.filter(|id| *id != run.id && own.name != name).map(|id| view.chains().workflow(id));
         let Some(maker) = maker.transpose()?.flatten() else { return Ok(None) };
         let Some((step, own)) = view.step_number(&maker, name)?.zip(view.step_number(&maker, &own.name)?) else {
             return Ok(None);
         };
-        let (row, own) =
-            (view.step_row(maker.id, StepKey::whole(step))?, view.step_row(maker.id, StepKey::whole(own))?);
+        let row = view.step_row(maker.id, StepKey::whole(step))?;
+        let own = view.step_row(maker.id, StepKey::whole(own))?;
         Ok((row.stage.state() == StepState::Succeeded && row.finished_at <= own.started_at).then_some((maker, step)))
     }
 
@@ -153,9 +156,11 @@ impl Variables<'_> {
     /// An undo also sees the results of earlier runs of the chain. Of its own step's items, it sees only those that it
     /// has to undo.
     fn step(&mut self, step: u32, with_items: bool) -> StoreResult<Option<StepVariable>> {
-        let (id, key) = (self.run.id, StepKey::whole(step));
+        let id = self.run.id;
+        let key = StepKey::whole(step);
         let row = self.view.step_row(id, key)?;
-        let (state, undo) = (self.run.state_of(step, &row), self.key.filter(|key| key.is_undo()));
+        let state = self.run.state_of(step, &row);
+        let undo = self.key.filter(|key| key.is_undo());
         let has_items = row.items.is_some() || row.carried_items > 0;
         if !(has_items && (with_items || undo.is_some())) {
             if !self.fits(row.output_size() + row.detail.len() as u64) {
@@ -171,7 +176,8 @@ impl Variables<'_> {
                 ..StepVariable::new(state, &row, output?)
             }));
         }
-        let (list, mut items) = (if with_items { self.list(step)? } else { Vec::new() }, Vec::new());
+        let list = if with_items { self.list(step)? } else { Vec::new() };
+        let mut items = Vec::new();
         let keys: Vec<StepKey> = match undo {
             Some(_) => (0..row.item_rows()).map(|position| row.item_key(step, position)).collect(),
             None => {

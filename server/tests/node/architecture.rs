@@ -193,7 +193,8 @@ fn an_inline_path_counts_as_an_import() {
 fn modules_have_no_dependency_cycle() {
     let mut checked = 0;
     for name in members() {
-        let (root, mut all) = (Path::new("..").join(&name).join("src"), BTreeMap::new());
+        let root = Path::new("..").join(&name).join("src");
+        let mut all = BTreeMap::new();
         modules(&root, &root, &mut all);
         let mut remaining: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (module, text) in all.iter().filter(|(module, _)| !module.contains("test")) {
@@ -218,7 +219,8 @@ fn modules_have_no_dependency_cycle() {
 fn level_gates_name_their_rules() {
     let comparison = regex::Regex::new(" (<|<=|>|>=) [a-z_:]*Level::V[0-9]").unwrap();
     for name in members() {
-        let (root, mut all) = (Path::new("..").join(&name).join("src"), BTreeMap::new());
+        let root = Path::new("..").join(&name).join("src");
+        let mut all = BTreeMap::new();
         modules(&root, &root, &mut all);
         let found = all.iter().find(|(_, text)| comparison.is_match(text)).map(|(module, _)| module);
         assert_eq!(found, None, "in {name}: write `level.has(Rule::…)`");

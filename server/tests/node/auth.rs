@@ -23,7 +23,11 @@ async fn cluster() -> (Vec<Node>, String) {
 }
 
 async fn cluster_with(issuers: &Issuers, tls: Option<&Tls>) -> (Vec<Node>, String) {
-    cluster_of(|config| (config.issuers, config.tls) = (issuers.clone(), tls.cloned())).await
+    cluster_of(|config| {
+        config.issuers = issuers.clone();
+        config.tls = tls.cloned();
+    })
+    .await
 }
 
 async fn cluster_of(change: impl Fn(&mut NodeConfig)) -> (Vec<Node>, String) {
@@ -38,7 +42,8 @@ async fn cluster_of(change: impl Fn(&mut NodeConfig)) -> (Vec<Node>, String) {
     let mut nodes = Vec::new();
     for (id, peer) in &peers {
         let mut config = NodeConfig::new(ReplicaConfig::new(*id, peers.clone(), peer.clone(), String::new()));
-        (config.listen, config.min_free_disk_bytes) = (Some("127.0.0.1:0".into()), 0);
+        config.listen = Some("127.0.0.1:0".into());
+        config.min_free_disk_bytes = 0;
         config.access = Some(tokens.clone());
         change(&mut config);
         nodes.push(Node::start(config, MemDisk::new().attach(), Clock::system()).await.unwrap());
@@ -360,7 +365,8 @@ async fn new_tokens_and_permissions_work_at_once_on_every_node() {
     let apis: Vec<SocketAddr> = nodes.iter().map(|node| node.api_address().unwrap()).collect();
     // Run many concurrently, so that followers lag behind on some of them.
     let used = (0..40).map(async |number| {
-        let (name, role) = (format!("new-{number}"), format!("/v1/roles/new-{number}"));
+        let name = format!("new-{number}");
+        let role = format!("/v1/roles/new-{number}");
         let rights = async |rights: Value| {
             let put = call(apis[0], &admin, "PUT", &role, json!({"rights": rights})).await;
             assert_eq!(put.status, 200, "{}", put.json());
@@ -485,7 +491,11 @@ async fn a_metric_names_configured_roles_that_are_missing() {
     let issuer = json!({"issuer": "a", "audience": "b", "keys": "c", "grants": {"*": [{"role": "temp"}]}});
     let issuers = Issuers::default();
     issuers.replace(BTreeMap::from([("corp".to_owned(), serde_json::from_value::<Issuer>(issuer).unwrap())]));
-    let node = common::single_node(|config| (config.access, config.issuers) = (Some(tokens), issuers)).await;
+    let node = common::single_node(|config| {
+        config.access = Some(tokens);
+        config.issuers = issuers;
+    })
+    .await;
     let api = node.api_address().unwrap();
     for role in ["kept", "temp"] {
         let created = call(api, &admin, "PUT", &format!("/v1/roles/{role}"), json!({"rights": ["read"]})).await;
@@ -587,7 +597,8 @@ async fn a_write_reveals_nothing_to_a_caller_without_read() {
     let retry = format!("{run}/retry");
     let [redacted, full] =
         [&runner, &admin].map(async |token| call(api, token, "POST", &retry, Value::Null).await.json());
-    let (redacted, full) = (redacted.await, full.await);
+    let redacted = redacted.await;
+    let full = full.await;
     assert_eq!((&redacted["code"], &full["code"]), (&json!("run_live"), &json!("run_live")));
     assert!(full["detail"].as_str().unwrap().len() > redacted["detail"].as_str().unwrap().len(), "{redacted} {full}");
     let first = || json!({"priority": 1});
@@ -624,7 +635,8 @@ fn file_tokens<const N: usize>(roles: [&str; N]) -> ([String; N], FileTokens) {
 async fn denied_requests_count_towards_the_rate_limit() {
     let ([viewer, admin], tokens) = file_tokens(["viewer", "admin"]);
     let node = common::single_node(|config| {
-        (config.access, config.requests_per_caller) = (Some(tokens), Some(1));
+        config.access = Some(tokens);
+        config.requests_per_caller = Some(1);
     })
     .await;
     let api = node.api_address().unwrap();
@@ -743,7 +755,8 @@ async fn a_metric_names_missing_encryption_keys() {
 async fn peers_reject_calls_from_a_removed_node() {
     let (mut nodes, admin) = cluster().await;
     let removed = nodes.pop().unwrap();
-    let (leader, api) = (nodes[0].replica().node_id(), nodes[0].api_address().unwrap());
+    let leader = nodes[0].replica().node_id();
+    let api = nodes[0].api_address().unwrap();
     let is_answered = async || removed.replica().query_run(leader, RunId(7), RunQuery::BlockedBy).await.is_ok();
     assert!(is_answered().await, "a member's call is answered");
     let path = format!("/v1/cluster/nodes/{}", removed.replica().node_id());
@@ -817,7 +830,8 @@ async fn a_jwt_caller_gets_the_grants_of_its_groups() {
 async fn tls_errors_between_nodes_name_the_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let authority = |name: &str| {
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let pem = params.self_signed(&key).unwrap().pem();
@@ -844,7 +858,8 @@ async fn tls_errors_between_nodes_name_the_certificate() {
         });
         Tls::load(TlsFiles { cert, key, ca: Some(ca), are_mutual: true }).unwrap()
     };
-    let (now, node) = ([2020, 2999], "node-2.campanile");
+    let now = [2020, 2999];
+    let node = "node-2.campanile";
     let caller = tls_for(Some(&trusted), "node-1.campanile", now);
     for (server, expected) in [
         (tls_for(Some(&trusted), node, now), None),
@@ -916,7 +931,8 @@ async fn a_trusted_client_certificate_authenticates_the_caller() {
         TlsFiles { cert, key, ca: Some(ca), are_mutual: true }
     };
     let authority = || {
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let pem = params.self_signed(&key).unwrap().pem();
         (rcgen::Issuer::new(params, key), pem)

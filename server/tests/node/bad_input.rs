@@ -660,7 +660,8 @@ async fn an_invalid_batch_line_fails_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_with_an_idempotency_key_is_applied_once() {
     let node = common::single_node(|_| {}).await;
-    let (good, named) = (schedule(json!({"every": "1h"})), with_field("name", json!("same")));
+    let good = schedule(json!({"every": "1h"}));
+    let named = with_field("name", json!("same"));
     let send = async |lines: &[&str]| {
         let path = format!("{TASKS}:batch");
         let headers = [("idempotency-key", "k")];

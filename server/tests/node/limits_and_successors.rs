@@ -151,7 +151,8 @@ async fn a_waiting_run_names_the_run_that_blocks_it() {
         why["detail"].as_str().unwrap().to_owned()
     };
     let held_up = format!("behind runs whose tasks have a lower limit ({})", before.as_str().unwrap());
-    let (of_before, of_behind) = (reason(&before).await, reason(&behind).await);
+    let of_before = reason(&before).await;
+    let of_behind = reason(&behind).await;
     assert!(of_behind.ends_with(&held_up), "{of_behind}");
     assert!(of_before.ends_with("including this one"), "{of_before}");
     put(api, "in-turn", json!({"overlap": "buffer_all"})).await;
@@ -341,7 +342,8 @@ async fn a_broadcast_runs_once_on_every_worker() {
         let request = json!({"worker": name, "labels": {"cache": "yes", "name": name}, "wait": "20s", "max": 9});
         let claimed = claim(api, request).await["runs"].as_array().unwrap().clone();
         assert_eq!((claimed.len(), &claimed[0]["queue"]), (1, &json!("mail")), "{name}: {claimed:?}");
-        let (run, token) = (&claimed[0]["run"], &claimed[0]["token"]);
+        let run = &claimed[0]["run"];
+        let token = &claimed[0]["token"];
         let done = json!({"worker": name, "runs": [{"run": run, "token": token, "result": "succeed"}]});
         call_api(api, "POST", "completions", done).await;
         claimed[0]["part"]["of"].clone()
@@ -441,7 +443,8 @@ async fn a_cancel_with_grace_asks_the_worker_then_ends_the_run() {
         let mut oversized = lease.clone();
         oversized["checkpoint"] = json!("x".repeat(70_000));
         let (_, reply) = call_api(api, "POST", "beats", json!({"worker": "w1", "runs": [oversized]})).await;
-        let (item, why) = (&reply["runs"][0], reply["runs"][0]["reason"].as_str().unwrap_or_default());
+        let item = &reply["runs"][0];
+        let why = reply["runs"][0]["reason"].as_str().unwrap_or_default();
         assert_eq!((&item["state"], &item["code"]), (&json!("cancel"), &json!("limit_exceeded")), "{reply}");
         assert!(why.contains("run was cancelled") && why.contains("ignored: checkpoint"), "{reply}");
         if completes {

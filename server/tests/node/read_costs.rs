@@ -117,7 +117,8 @@ async fn measure(disk: &MemDisk, api: &Api, [failed, waiting]: &[String; 2], cut
     costs.insert(plan, rows);
     for action in ["cancel", "retry", "move"] {
         for task in ["mail", "bulk"] {
-            let (path, mut token) = (format!("/v1/namespaces/default/runs:{action}"), Value::Null);
+            let path = format!("/v1/namespaces/default/runs:{action}");
+            let mut token = Value::Null;
             for page in 1..=3 {
                 let selection = json!({"task": task, "dry_run": true, "max": 20, "page_token": token}).to_string();
                 let (rows, response) = rows_read(disk, api, ("POST", &path, &selection)).await;

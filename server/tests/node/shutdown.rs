@@ -39,7 +39,8 @@ async fn a_disk_failure_during_drain_stops_the_node_at_once() {
 async fn a_dropped_node_stops_and_can_restart() {
     let disk = MemDisk::new();
     let node = common::single_node_on(&disk, |_| {}).await;
-    let (address, peer) = (node.api_address().unwrap(), node.replica().peer_addr());
+    let address = node.api_address().unwrap();
+    let peer = node.replica().peer_addr();
     drop(node);
     common::within("the node stops listening", async {
         while TcpStream::connect(address).await.is_ok() || TcpStream::connect(peer).await.is_ok() {
@@ -57,10 +58,12 @@ async fn a_node_without_a_quorum_is_not_ready() {
     let start = async |id: NodeId| {
         let peer = cluster[&id].clone();
         let mut config = NodeConfig::new(ReplicaConfig::new(id, cluster.clone(), peer, String::new()));
-        (config.listen, config.min_free_disk_bytes) = (Some("127.0.0.1:0".into()), 0);
+        config.listen = Some("127.0.0.1:0".into());
+        config.min_free_disk_bytes = 0;
         Node::start(config, MemDisk::new().attach(), Clock::system()).await.unwrap()
     };
-    let (survivor, lost) = (start(NodeId(1)).await, start(NodeId(2)).await);
+    let survivor = start(NodeId(1)).await;
+    let lost = start(NodeId(2)).await;
     let api = survivor.api_address().unwrap();
     let wait_for_status = async |status: u16| loop {
         let response = http::send(api, "GET", "/readyz", &[], b"").await;

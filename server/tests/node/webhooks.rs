@@ -133,7 +133,8 @@ async fn every_node_explains_webhooks_waiting_on_any_node() {
     let mut nodes = Vec::new();
     for (id, peer) in &peers {
         let mut config = NodeConfig::new(ReplicaConfig::new(*id, peers.clone(), peer.clone(), String::new()));
-        (config.listen, config.min_free_disk_bytes) = (Some("127.0.0.1:0".into()), 0);
+        config.listen = Some("127.0.0.1:0".into());
+        config.min_free_disk_bytes = 0;
         config.http_connections_per_host = 1;
         nodes.push(Node::start(config, MemDisk::new().attach(), Clock::system()).await.unwrap());
     }
@@ -168,8 +169,10 @@ async fn every_node_explains_webhooks_waiting_on_any_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_attempt_never_uses_a_stale_connection() {
     let node = common::single_node(|_| {}).await;
-    let (api, receiver) = (node.api_address().unwrap(), receiver("HTTP/1.1 204 No Content\r\n\r\n").await);
-    let (once, alone) = (json!({"delivery": "at_most_once"}), json!({"retry": {"max_attempts": 1}}));
+    let api = node.api_address().unwrap();
+    let receiver = receiver("HTTP/1.1 204 No Content\r\n\r\n").await;
+    let once = json!({"delivery": "at_most_once"});
+    let alone = json!({"retry": {"max_attempts": 1}});
     for (name, extra) in [("once", once), ("alone", alone)] {
         put(api, name, receiver, &extra).await;
         for _ in 0..3 {

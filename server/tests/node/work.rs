@@ -661,7 +661,8 @@ async fn a_queue_honours_its_pause_and_concurrency_settings() {
     assert_eq!(claim(api, json!({"max": 9, "wait": "0s"})).await["runs"], json!([]));
     // Send the queue back as it was read, with changed settings.
     let mut settings = queue;
-    (settings["paused"], settings["concurrency"]) = (json!(false), json!(2));
+    settings["paused"] = json!(false);
+    settings["concurrency"] = json!(2);
     assert_eq!(call_api(api, "PUT", "queues/mail", settings).await.0, 200);
     let two = claim(api, json!({"max": 9})).await;
     assert_eq!(two["runs"].as_array().map(Vec::len), Some(2));
@@ -708,7 +709,8 @@ async fn an_invalid_run_or_queue_does_not_fail_the_others() {
         let (status, renewed) =
             call_api(api, "POST", "beats", json!({"worker": "w1", "runs": [lease(0), invalid]})).await;
         assert_eq!((status, &renewed["runs"][0]["state"]), (200, &json!("ok")), "{extra}: {renewed}");
-        let (reply, run) = (&renewed["runs"][1], &claimed["runs"][1]["run"]);
+        let reply = &renewed["runs"][1];
+        let run = &claimed["runs"][1]["run"];
         assert_eq!(
             (&reply["run"], &reply["state"], &reply["code"]),
             (run, &json!(state), &json!(code)),
@@ -777,7 +779,8 @@ async fn invalid_worker_requests_name_the_field() {
     let codes: Vec<_> = response["runs"].as_array().unwrap().iter().map(|run| run["code"].as_str().unwrap()).collect();
     let [too_much, invalid, unknown, lost] = ["limit_exceeded", "invalid_field", "unknown_field", "lease_lost"];
     assert_eq!(codes, [lost, too_much, invalid, invalid, invalid, invalid, unknown, invalid, lost]);
-    let (retry, nameless) = (&response["runs"][4], &response["runs"][7]);
+    let retry = &response["runs"][4];
+    let nameless = &response["runs"][7];
     assert_eq!((&retry["run"], &retry["status"], &nameless["run"]), (&json!("r1"), &json!(400), &json!("r0")));
     assert!(retry["detail"].as_str().unwrap().starts_with("retry: "), "{retry}");
     let heartbeat = json!({"worker": "w1", "runs": [{"run": "r1", "token": 1, "checkpoint": oversized}]});

@@ -16,7 +16,8 @@ pub fn check(facts: &Facts) -> Finding {
     let transit = LatencyBounds::new(facts.history);
     for (id, run) in &facts.runs {
         for pair in run.rows.windows(2) {
-            let (before, after) = (pair[0].value, pair[1].value);
+            let before = pair[0].value;
+            let after = pair[1].value;
             report.check(!before.state.is_finished(), pair[1].t, || {
                 format!("run {id} was already {} when entry {} wrote it again", before.state.as_str(), after.index)
             });
@@ -35,7 +36,9 @@ pub fn check(facts: &Facts) -> Finding {
         for delivered in &run.deliveries {
             let Some(row) = run.row_for_token(delivered.event.token) else { continue };
             report.check(row.value.owner == delivered.event.node, delivered.t, || {
-                let (attempt, node, owner) = (delivered.event.attempt, delivered.event.node, row.value.owner);
+                let attempt = delivered.event.attempt;
+                let node = delivered.event.node;
+                let owner = row.value.owner;
                 format!("attempt {attempt} of run {id} came from node {node}, but its owner is node {owner}")
             });
         }
@@ -78,7 +81,8 @@ fn check_overlaps(facts: &Facts, transit: &LatencyBounds, run: &RunFacts, report
     let mut by_attempt: Vec<&Delivered> = run.deliveries.iter().collect();
     by_attempt.sort_by_key(|delivered| delivered.event.attempt);
     for pair in by_attempt.windows(2) {
-        let (earlier, later) = (pair[0], pair[1]);
+        let earlier = pair[0];
+        let later = pair[1];
         let answered_at = earlier.answer.map_or(u64::MAX, |(t, _)| t);
         if earlier.event.attempt == later.event.attempt || later.t >= answered_at {
             continue;
@@ -114,7 +118,8 @@ fn check_earlier_ended(
     later: &Delivered,
     report: &mut Report,
 ) {
-    let (node, token) = (earlier.event.node, earlier.event.token);
+    let node = earlier.event.node;
+    let token = earlier.event.token;
     if facts.is_fenced_at(node, token, index_of(later.event.token)) {
         return report.count_check();
     }
@@ -217,7 +222,8 @@ mod tests {
 
     #[test]
     fn overlap_needs_a_timeout_or_a_lost_connection() {
-        let (run, put) = (fired(5, 10), || put_with(|spec| spec.timeout = Millis(2000)));
+        let run = fired(5, 10);
+        let put = || put_with(|spec| spec.timeout = Millis(2000));
         let ended_as = |result, status| {
             changed(&retrying(&run, 6, 20), |row| row.last = Some(AttemptRecord { status, ..record(&run, result) }))
         };

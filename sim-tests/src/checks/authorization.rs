@@ -55,7 +55,8 @@ impl<'h> Membership<'h> {
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("access_kept");
     let audit_is_complete = !facts.history.header.bounds.contains_key(Bound::AuditKept.name());
-    let (mut revoked, mut membership) = (BTreeMap::new(), Membership::default());
+    let mut revoked = BTreeMap::new();
+    let mut membership = Membership::default();
     for timed in &facts.history.events {
         let access = match &timed.event {
             Event::Access(access) => access,

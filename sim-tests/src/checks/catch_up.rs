@@ -27,12 +27,14 @@ pub fn check(facts: &Facts) -> Finding {
     let mut earlier: BTreeMap<(TaskId, u32), &RunRow> = BTreeMap::new();
     for (id, run) in &facts.runs {
         let Some(fire) = run.rows.first().filter(|fire| fire.value.is_scheduled()) else { continue };
-        let (task, version) = (fire.value.occurrence.task, fire.value.version);
+        let task = fire.value.occurrence.task;
+        let version = fire.value.version;
         let Some(spec) = facts.spec(task, version) else { continue };
         let slack =
             |fire: &RunRow| max_decision_age(facts, &leader_since, fire.index) + facts.history.header.clock_error_ms;
         let late = fire.value.fired_at.millis_from(fire.value.due_at);
-        let (grace, window) = (spec.catch_up.grace.0 as i64, spec.catch_up.window.0 as i64);
+        let grace = spec.catch_up.grace.0 as i64;
+        let window = spec.catch_up.window.0 as i64;
         let allowed = if spec.catch_up.policy == CatchUpPolicy::Skip { grace } else { grace.max(window) };
         report.check(late <= allowed + slack(fire.value), fire.t, || {
             format!("run {id} was fired {late} ms late, its policy allows {allowed} ms")

@@ -52,11 +52,14 @@ pub fn check(facts: &Facts) -> Finding {
     let rate = header.bound(Bound::CatchUpRate, CATCH_UP_RATE);
     // Tokens are in thousandths. The leader saves up a quarter of a second's worth, and twice that may appear at once.
     let capacity = (rate * 1000 / 2 + 2000) as i64;
-    let (mut tokens, mut last, mut term) = (capacity, 0, 0);
+    let mut tokens = capacity;
+    let mut last = 0;
+    let mut term = 0;
     for (index, tasks) in decided {
         let Some(entry) = facts.entry(index) else { continue };
         if entry.term != term {
-            (tokens, term) = (capacity, entry.term);
+            tokens = capacity;
+            term = entry.term;
         }
         let refill = (entry.t.saturating_sub(last) / 1000).saturating_mul(rate);
         tokens =

@@ -87,7 +87,8 @@ fn check_task(
     let owed: Vec<Window> = windows.iter().copied().filter(|window| window.owed).collect();
     for window in unmatched(&owed, points).0 {
         let Window { opens, closes, .. } = owed[window];
-        let (opens, by) = (instant(history, opens), instant(history, closes));
+        let opens = instant(history, opens);
+        let by = instant(history, closes);
         let message = describe(format!("no run arrived by {by} for the occurrence due at {opens}"));
         violations.push(violation(NAME, closes.unsigned_abs(), message));
     }
@@ -103,7 +104,8 @@ fn unmatched(windows: &[Window], points: &[i64]) -> (Vec<usize>, Vec<usize>) {
     by_opening.sort_by_key(|index| windows[*index].opens);
     let mut to_open = by_opening.into_iter().peekable();
     let mut open = BinaryHeap::new();
-    let (mut windows_left, mut points_left) = (Vec::new(), Vec::new());
+    let mut windows_left = Vec::new();
+    let mut points_left = Vec::new();
     for (index, point) in points.iter().enumerate() {
         while let Some(window) = to_open.next_if(|window| windows[*window].opens <= *point) {
             open.push(Reverse((windows[window].closes, window)));
@@ -228,7 +230,8 @@ fn windows(
                 Some(DecisionKind::Fired(run)) => arrivals.excused.contains(&run),
                 None => false,
             };
-            let (due, latest) = (to_t(expected.due.0), to_t(expected.due.1));
+            let due = to_t(expected.due.0);
+            let latest = to_t(expected.due.1);
             let healed = healed.map(|t| t.cast_signed());
             let closes =
                 healed.map_or(NEVER_CLOSES, |healed| latest.max(healed) + (slack + header.clock_error_ms) * 1000);

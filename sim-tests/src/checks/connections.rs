@@ -44,7 +44,8 @@ pub fn check(facts: &Facts) -> Finding {
         let limit = if host.is_some() { host_limit } else { total_limit };
         // At equal times, closes sort before opens.
         changes.sort_unstable();
-        let (mut open, mut peak) = (0u64, (0, 0));
+        let mut open = 0u64;
+        let mut peak = (0, 0);
         for (t, opens) in changes {
             open = if opens { open + 1 } else { open - 1 };
             if open > peak.0 {
@@ -76,7 +77,8 @@ fn open_until<'h>(
     let position = run.rows.iter().position(|row| row.value.token == delivered.event.token)?;
     let began = &run.rows[position];
     let spec = facts.spec(began.value.occurrence.task, began.value.version)?;
-    let (node, from) = (delivered.event.node, delivered.t);
+    let node = delivered.event.node;
+    let from = delivered.t;
     let timed_out =
         facts.timeout_range(spec, began.value, from).0.saturating_sub(facts.allow(allowances::REQUEST_TRANSIT));
     let fenced = facts.fences.get(&node).and_then(|rows| rows.iter().find(|row| row.index > began.value.index));

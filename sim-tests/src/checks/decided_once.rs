@@ -14,7 +14,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("decided_once");
     for (id, task) in &facts.tasks {
         for pair in task.rows.windows(2) {
-            let (before, after) = (pair[0].value, pair[1].value);
+            let before = pair[0].value;
+            let after = pair[1].value;
             report.check(after.decided_until >= before.decided_until && after.version >= before.version, pair[1].t, || {
                 format!(
                     "task {id} went back from version {} decided until {} to version {} decided until {}, in entry {}",

@@ -23,7 +23,8 @@ const MIN_SAMPLES: usize = 20;
 pub fn check(facts: &Facts) -> Finding {
     let final_phase = facts.final_phase.unwrap_or(u64::MAX);
     let mut report = Report::new(NAME);
-    let (mut arrivals, mut commits) = (Vec::new(), Vec::new());
+    let mut arrivals = Vec::new();
+    let mut commits = Vec::new();
     let max_latency = facts.allow(allowances::ANY_DELIVERY);
     let has_connections = facts.connection_wait() == 0;
     let answers_always = !facts.history.events.iter().any(|timed| is_flaky_receiver(&timed.event));
@@ -90,10 +91,8 @@ fn is_flaky_receiver(event: &Event) -> bool {
 /// Returns whether the cluster is calm around `t`, and receivers have been healthy for the longest timeout. Until then,
 /// hung requests may hold all connections.
 fn is_quiet(facts: &Facts, t: u64) -> bool {
-    let (since, until) = (
-        t.saturating_sub(facts.lateness_bound() + facts.longest_timeout()),
-        t + facts.lateness_bound() / BOUND_DIVISOR,
-    );
+    let since = t.saturating_sub(facts.lateness_bound() + facts.longest_timeout());
+    let until = t + facts.lateness_bound() / BOUND_DIVISOR;
     facts.is_calm(t) && !facts.receiver_faults.overlaps(since, until)
 }
 
@@ -109,7 +108,8 @@ mod tests {
     fn runs(count: u64, arrives: u64, written: u64) -> Script {
         let final_phase = Script::new().at(5_000).event(Event::FinalPhase);
         (0..count).fold(final_phase, |script, nth| {
-            let (run, at) = (fired(10 + 2 * nth, 10 + nth as i64), (10 + nth) * 1000);
+            let run = fired(10 + 2 * nth, 10 + nth as i64);
+            let at = (10 + nth) * 1000;
             let script = script.at(at).row(&run).at(at + arrives).deliver(nth, &run).answer(nth, 200);
             script.at(at + arrives + written).row(&ended(&run, 11 + 2 * nth, RunState::Succeeded))
         })

@@ -108,7 +108,8 @@ fn check_committed(facts: &Facts, id: RunId, run: &RunFacts, delivered: &Deliver
 fn check_no_stuck_runs(facts: &Facts, report: &mut Report) {
     let end = facts.history.end();
     for last in runs_at_end(facts) {
-        let (run, state) = (last.run, last.state.as_str());
+        let run = last.run;
+        let state = last.state.as_str();
         report.check(!last.is_stuck, end, || {
             format!("run {run} is stuck: it is still {state} at the end of the history")
         });

@@ -28,7 +28,8 @@ pub fn check(facts: &Facts) -> Finding {
     let clocks = clock_fault_spans(facts);
     for timed in &facts.history.events {
         if let Event::Stray { node, request } = &timed.event {
-            let (method, path) = (&request.method, &request.path);
+            let method = &request.method;
+            let path = &request.path;
             report.violated(
                 timed.t,
                 format!("node {node} sent {method} {path} without headers that identify the attempt"),
@@ -156,7 +157,8 @@ fn check_timestamp(facts: &Facts, delivered: &Delivered, from: u64, request: &Re
     let earliest = (facts.history.wall_ms(from) - error).div_euclid(1000);
     let latest = facts.latest_clock(delivered.t).as_millis().saturating_add(1).div_euclid(1000);
     report.check(timestamp.is_some_and(|said| (earliest..=latest).contains(&said)), delivered.t, || {
-        let (attempt, run) = (delivered.event.attempt, delivered.event.run);
+        let attempt = delivered.event.attempt;
+        let run = delivered.event.run;
         format!(
             "attempt {attempt} of run {run} has `webhook-timestamp` {text:?}, but was sent in {earliest}..={latest}"
         )
@@ -178,7 +180,8 @@ fn check_matches_spec(
         });
     };
     let body = spec.payload.as_ref().map_or("", |payload| payload.as_str());
-    let (attempt, run) = (delivered.event.attempt, delivered.event.run);
+    let attempt = delivered.event.attempt;
+    let run = delivered.event.run;
     let defined = path(&target.url);
     let moved = |to: &str| defined.strip_prefix(to).filter(|_| target.follow_redirects);
     let away = moved(OTHER_HOST_REDIRECT);
@@ -255,7 +258,8 @@ fn path(url: &str) -> &str {
 fn sign(secret: &str, request: &Request) -> Option<String> {
     let base64 = base64::engine::general_purpose::STANDARD;
     let key = base64.decode(secret.strip_prefix("whsec_")?).ok()?;
-    let (id, at) = (request.headers.get("webhook-id")?, request.headers.get("webhook-timestamp")?);
+    let id = request.headers.get("webhook-id")?;
+    let at = request.headers.get("webhook-timestamp")?;
     let mut mac = Hmac::<Sha256>::new_from_slice(&key).ok()?;
     mac.update(format!("{id}.{at}.{}", request.body).as_bytes());
     Some(format!("v1,{}", base64.encode(mac.finalize().into_bytes())))
@@ -395,7 +399,8 @@ mod tests {
         let moved = |to: &'static str| {
             move |spec: &mut TaskSpec| {
                 let target = webhook(spec);
-                (target.url, target.follow_redirects) = (format!("http://receiver{to}/hook?a=1"), true);
+                target.url = format!("http://receiver{to}/hook?a=1");
+                target.follow_redirects = true;
             }
         };
         let without = |names: &'static [&'static str]| {

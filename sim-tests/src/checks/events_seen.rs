@@ -42,10 +42,16 @@ pub fn check(facts: &Facts) -> Finding {
                 });
             }
             Event::Work(WorkEvent::Subscribed) => gapless_since = Some(timed.t),
-            Event::Work(WorkEvent::EventsMissed) => (last, gapless_since, first) = (None, None, None),
+            Event::Work(WorkEvent::EventsMissed) => {
+                last = None;
+                gapless_since = None;
+                first = None;
+            }
             Event::Work(WorkEvent::PositionAhead) => {
                 report.check(false, timed.t, || "a node answered while it was behind the subscriber's position");
-                (last, gapless_since, first) = (None, None, None);
+                last = None;
+                gapless_since = None;
+                first = None;
             }
             _ => {}
         }

@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn succeeded_run_was_executed_to_completion() {
         let made = |script: Script, state| {
-            let (run, unable) = (run(3), Vec::new());
+            let run = run(3);
+            let unable = Vec::new();
             script.work(WorkEvent::ExternalRun {
                 run,
                 state,
@@ -127,7 +128,8 @@ mod tests {
     #[test]
     fn permanent_failure_is_not_retried() {
         let refused = |was_retried| {
-            let (run, state) = (run(3), RunState::Failed);
+            let run = run(3);
+            let state = RunState::Failed;
             Script::new().work(WorkEvent::ExternalRun {
                 run,
                 state,

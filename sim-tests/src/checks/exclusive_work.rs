@@ -24,7 +24,8 @@ pub fn check(facts: &Facts) -> Finding {
             let [(before, first_token, first), (after, second_token, second)] = pair else { continue };
             let is_exclusive = first_token == second_token || before.to <= after.from + work_log.slack;
             report.check(is_exclusive, after.from, || {
-                let (holder, next) = (&first.first().value.worker, &second.first().value.worker);
+                let holder = &first.first().value.worker;
+                let next = &second.first().value.worker;
                 format!("worker {holder} held run {run} until {} µs, but worker {next} claimed it earlier", before.to)
             });
         }
@@ -55,7 +56,8 @@ fn check_worker_processes(facts: &Facts, work_log: &WorkerRuns, report: &mut Rep
         for pair in served.windows(2) {
             let [before, after] = pair else { continue };
             report.check(before.token < after.token && before.to <= after.from, after.from, || {
-                let (holder, next) = (&before.worker, &after.worker);
+                let holder = &before.worker;
+                let next = &after.worker;
                 format!(
                     "worker {holder} worked on run {run} until {} µs, but worker {next} started it earlier",
                     before.to

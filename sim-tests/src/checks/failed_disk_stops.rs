@@ -147,7 +147,9 @@ mod tests {
         not_applicable(NAME, later(failing().members(1, 7, &[1, 3])));
         // The empty membership before bootstrap is ignored.
         let founded = |voters: &[u64]| {
-            let (voters, joint, learners) = (voters.iter().copied().map(NodeId).collect(), false, Vec::new());
+            let voters = voters.iter().copied().map(NodeId).collect();
+            let joint = false;
+            let learners = Vec::new();
             Event::Members(Members { node: NodeId(1), term: 0, index: 0, joint, voters, learners })
         };
         refuses(NAME, later(failing().event(founded(&[])).event(founded(&[1, 2, 3]))));

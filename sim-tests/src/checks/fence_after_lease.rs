@@ -16,7 +16,8 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for (node, rows) in &facts.fences {
         for pair in rows.windows(2) {
-            let (before, row) = (&pair[0], &pair[1]);
+            let before = &pair[0];
+            let row = &pair[1];
             // With a new incarnation, the process that held the leases is gone.
             if row.fence <= before.fence || row.incarnation != before.incarnation {
                 continue;

@@ -18,7 +18,9 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("fence_monotonic");
     let mut issued = BTreeSet::new();
     for (id, run) in &facts.runs {
-        let (mut attempt, mut token, mut is_unowned) = (0, Token::default(), false);
+        let mut attempt = 0;
+        let mut token = Token::default();
+        let mut is_unowned = false;
         for row in &run.rows {
             // An attempt that had no owner restarts under the same number, with a new token.
             let new = row.value.attempt > attempt || (is_unowned && row.value.token != token);
@@ -38,7 +40,9 @@ pub fn check(facts: &Facts) -> Finding {
                     )
                 });
             }
-            (attempt, token, is_unowned) = (row.value.attempt, row.value.token, row.value.is_unowned());
+            attempt = row.value.attempt;
+            token = row.value.token;
+            is_unowned = row.value.is_unowned();
         }
         check_deliveries(run, &mut report);
         check_records(run, &mut report);
@@ -62,7 +66,8 @@ fn check_deliveries(run: &RunFacts, report: &mut Report) {
     let mut by_attempt: Vec<_> = run.deliveries.iter().collect();
     by_attempt.sort_by_key(|delivered| delivered.event.attempt);
     for pair in by_attempt.windows(2) {
-        let (earlier, later) = (pair[0].event, pair[1].event);
+        let earlier = pair[0].event;
+        let later = pair[1].event;
         let fits =
             if earlier.attempt == later.attempt { earlier.token == later.token } else { earlier.token < later.token };
         report.check(fits, pair[1].t, || {

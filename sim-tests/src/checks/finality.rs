@@ -21,7 +21,8 @@ pub fn check(facts: &Facts) -> Finding {
             check_in_log(facts, fire, &mut report);
         }
     }
-    let (fires, resumes) = (fires(facts), Resumes::new(facts));
+    let fires = fires(facts);
+    let resumes = Resumes::new(facts);
     for (written, operation, acknowledged) in acknowledged_writes(facts) {
         let Some(fires) = fires.get(&written.id) else { continue };
         let after = fires.partition_point(|fire| fire.at <= acknowledged);
@@ -50,7 +51,9 @@ pub fn check(facts: &Facts) -> Finding {
 
 /// Checks that a fire's task was active, and that the fire has the task's current version.
 fn check_in_log(facts: &Facts, fire: &At<&RunRow>, report: &mut Report) {
-    let (run, index, version) = (fire.value.run, fire.value.index, fire.value.version);
+    let run = fire.value.run;
+    let index = fire.value.index;
+    let version = fire.value.version;
     let task = fire.value.occurrence.task;
     let Some(fact) = facts.tasks.get(&task) else { return };
     // The same entry may create or update the task just before the fire.
@@ -168,7 +171,8 @@ fn check_versions(facts: &Facts, fires: &BTreeMap<TaskId, Vec<Fire>>, report: &m
 
 fn report_late_fire(report: &mut Report, fire: &Fire, written: &TaskWritten, state: &str, acknowledged: u64) {
     let ms = (fire.at - acknowledged) / 1000;
-    let (run, task) = (fire.run, written.id);
+    let run = fire.run;
+    let task = written.id;
     report.violated(fire.at, format!("run {run} fired {ms} ms after task {task} was acknowledged as {state}"));
 }
 

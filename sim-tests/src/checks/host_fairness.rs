@@ -42,7 +42,8 @@ pub fn check(facts: &Facts) -> Finding {
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
             let Some((since, urgency)) = wait_start_and_urgency(facts, run, delivered) else { continue };
-            let (attempt, t) = ((urgency, *id, delivered.event.attempt), delivered.t);
+            let attempt = (urgency, *id, delivered.event.attempt);
+            let t = delivered.t;
             let of_node = steps.entry(delivered.event.node).or_default();
             of_node.push((t, Step::Arrives, attempt));
             if since + 2 * PROPAGATION < t {

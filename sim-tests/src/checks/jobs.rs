@@ -21,7 +21,9 @@ type Claims = BTreeMap<Token, (RunId, bool, u64)>;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("jobs");
-    let (mut accepted, mut settled, mut succeeded) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+    let mut accepted = BTreeMap::new();
+    let mut settled = BTreeSet::new();
+    let mut succeeded = BTreeMap::new();
     let mut lines: BTreeMap<&str, Claims> = BTreeMap::new();
     let mut started = BTreeSet::new();
     for timed in &facts.history.events {
@@ -61,7 +63,9 @@ pub fn check(facts: &Facts) -> Finding {
 }
 
 fn check_order(line: &str, claims: &Claims, report: &mut Report) {
-    let (mut begun, mut current, mut last_undelayed) = (BTreeSet::new(), None, None);
+    let mut begun = BTreeSet::new();
+    let mut current = None;
+    let mut last_undelayed = None;
     for &(run, is_delayed, t) in claims.values() {
         if current.replace(run) == Some(run) {
             continue;

@@ -10,7 +10,8 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("leader_completeness");
     // Only the newest term is checked. A node that was paused after winning may report its leadership after later
     // leaders have committed more.
-    let (mut newest, mut committed) = (0, 0);
+    let mut newest = 0;
+    let mut committed = 0;
     for timed in &facts.history.events {
         match &timed.event {
             Event::Raft(state) => {
@@ -26,7 +27,10 @@ pub fn check(facts: &Facts) -> Finding {
                 committed = committed.max(state.committed);
             }
             // An applied entry is committed.
-            Event::Entry { index, term, .. } => (committed, newest) = (committed.max(*index), newest.max(*term)),
+            Event::Entry { index, term, .. } => {
+                committed = committed.max(*index);
+                newest = newest.max(*term);
+            }
             _ => {}
         }
     }
@@ -41,8 +45,18 @@ mod tests {
 
     #[test]
     fn leader_missing_a_committed_entry_is_a_violation() {
-        let leads = |last| move |state: &mut crate::history::RaftState| (state.leads, state.last) = (true, last);
-        let committed = || Script::new().raft(1, 3, |state| (state.committed, state.last) = (9, 9));
+        let leads = |last| {
+            move |state: &mut crate::history::RaftState| {
+                state.leads = true;
+                state.last = last;
+            }
+        };
+        let committed = || {
+            Script::new().raft(1, 3, |state| {
+                state.committed = 9;
+                state.last = 9;
+            })
+        };
         accepts(NAME, committed().raft(2, 4, leads(9)));
         refuses(NAME, committed().raft(2, 4, leads(8)));
         refuses(NAME, Script::new().entry(9).raft(2, 4, leads(8)));

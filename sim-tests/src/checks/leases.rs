@@ -51,7 +51,10 @@ impl Leases {
             let t = timed.t;
             match &timed.event {
                 Event::Lease { node, incarnation, by, term, lasts_us } => {
-                    let (node, incarnation, by, term) = (*node, *incarnation, *by, *term);
+                    let node = *node;
+                    let incarnation = *incarnation;
+                    let by = *by;
+                    let term = *term;
                     let lease = Lease { t, node, incarnation, by, term, lasts: *lasts_us };
                     let holder = leases.nodes.entry(node).or_default();
                     if lease.lasts == 0 {

@@ -204,7 +204,10 @@ mod tests {
         };
         let labelled = |label: &str, delay: u64| {
             let labels = [("team".to_owned(), label.to_owned())].into();
-            put_with(|spec| (spec.schedules, spec.labels) = (vec![Schedule::Delay(Millis::from_secs(delay))], labels))
+            put_with(|spec| {
+                spec.schedules = vec![Schedule::Delay(Millis::from_secs(delay))];
+                spec.labels = labels;
+            })
         };
         let fires_again = |again: bool| {
             let script = Script::new().invoke(1, labelled("day", 1)).entry(3).event(row(3, 1, Active, 0, Some(1), 0));
@@ -257,7 +260,12 @@ mod tests {
             })
         };
         let schedules = vec![Schedule::At(second(1)), Schedule::At(second(2))];
-        let put = |count| put_with(|spec| (spec.schedules, spec.remaining) = (schedules.clone(), Some(count)));
+        let put = |count| {
+            put_with(|spec| {
+                spec.schedules = schedules.clone();
+                spec.remaining = Some(count);
+            })
+        };
         let updated_to = |count| {
             let script = Script::new().invoke(1, put(1)).entry(3).event(row(3, 1, 0, 0)).wrote(1, Change::Created, 1);
             let script = script.at(1000).entry(4).event(row(4, 1, 1, 1)).row(&fired(4, 1));

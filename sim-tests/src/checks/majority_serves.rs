@@ -157,7 +157,8 @@ impl<'h> Monitor<'h> {
         };
         if voters != self.voters {
             self.close_periods("the membership changed");
-            (self.voters, self.majorities) = (voters, majorities(voters));
+            self.voters = voters;
+            self.majorities = majorities(voters);
         }
     }
 
@@ -219,7 +220,8 @@ impl<'h> Monitor<'h> {
             in_one && !self.paused.contains(node)
         };
         let has_leader = self.leaders.iter().any(serves);
-        let (now, bound) = (self.now, self.election_bound());
+        let now = self.now;
+        let bound = self.election_bound();
         for (majority, available) in self.majorities.iter_mut().zip(available) {
             if let Some(from) = majority.leaderless_since.filter(|_| has_leader || !available) {
                 majority.leaderless_since = None;
@@ -235,7 +237,8 @@ impl<'h> Monitor<'h> {
     /// Checks that the log has not stalled while clients wrote to a majority that had time to elect a leader. `until`
     /// names the event that ends the wait.
     fn check_log_advanced(&mut self, until: &str) {
-        let (now, bound) = (self.now, self.election_bound());
+        let now = self.now;
+        let bound = self.election_bound();
         if self.writes.first().is_none_or(|(first, _)| now - first <= bound) {
             return;
         }
@@ -260,7 +263,8 @@ impl<'h> Monitor<'h> {
     /// Checks and closes all open periods, because they cannot be followed any further.
     fn close_periods(&mut self, until: &str) {
         self.check_log_advanced(until);
-        let (now, bound) = (self.now, self.election_bound());
+        let now = self.now;
+        let bound = self.election_bound();
         for majority in &mut self.majorities {
             if let Some(from) = majority.leaderless_since.take() {
                 check_leaderless(&mut self.report, majority, from, now, bound);
@@ -414,7 +418,9 @@ mod tests {
         // Only the leader knows the new membership, which is lost if it dies.
         accepts(NAME, nobody_leads(known_by(&[1])));
         refuses(NAME, nobody_leads(known_by(&[1]).killed(1)));
-        let (node, voters, learners) = (NodeId(1), vec![NodeId(1), NodeId(2)], Vec::new());
+        let node = NodeId(1);
+        let voters = vec![NodeId(1), NodeId(2)];
+        let learners = Vec::new();
         let half_way = Event::Members(Members { node, term: 1, index: 6, joint: true, voters, learners });
         accepts(NAME, nobody_leads(known_by(&[1, 2, 3]).event(half_way)));
     }

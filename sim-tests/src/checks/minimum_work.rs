@@ -69,7 +69,8 @@ const MIN_CHECKS: &[(&str, u64)] = &[
 
 /// Checks the findings of all other checkers.
 pub fn check(facts: &Facts, findings: &[(&'static str, Finding)]) -> Finding {
-    let (end, mut violations) = (facts.history.end(), Vec::<Violation>::new());
+    let end = facts.history.end();
+    let mut violations = Vec::<Violation>::new();
     let violation = |what: String| Violation::new(NAME, end, what);
     let is_simulated = facts.history.header.source == Source::Simulated;
     if is_simulated {

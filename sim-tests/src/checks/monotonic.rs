@@ -27,7 +27,10 @@ fn check_within_process(node: NodeId, events: &[At<ReplicaEvent>], report: &mut 
     let mut applied = None;
     for event in events {
         match event.value {
-            ReplicaEvent::StartOrStop => (state, applied) = (None, None),
+            ReplicaEvent::StartOrStop => {
+                state = None;
+                applied = None;
+            }
             ReplicaEvent::Raft(now) => {
                 report.count_check();
                 if let Some(before) = state {
@@ -134,7 +137,12 @@ mod tests {
         accepts(NAME, won(Script::new().raft(1, 3, votes(1)).raft(1, 3, votes(2))));
         refuses(NAME, won(Script::new().raft(1, 3, votes(2)).raft(1, 3, votes(1))));
         // The winner was gone before it was seen to lead.
-        let follows = |node| move |state: &mut RaftState| (state.voted_for, state.elected) = (Some(NodeId(node)), true);
+        let follows = |node| {
+            move |state: &mut RaftState| {
+                state.voted_for = Some(NodeId(node));
+                state.elected = true;
+            }
+        };
         accepts(NAME, Script::new().raft(1, 3, votes(1)).raft(1, 3, follows(2)));
         refuses(NAME, Script::new().raft(1, 3, follows(1)).raft(1, 3, follows(2)));
         refuses(NAME, Script::new().raft(1, 3, follows(1)).raft(2, 3, follows(2)));

@@ -14,7 +14,8 @@ pub fn check(facts: &Facts) -> Finding {
     for (id, run) in &facts.runs {
         let mut due = None;
         if let Some(fire) = run.rows.first() {
-            let (row, at) = (fire.value, facts.latest_clock(fire.t));
+            let row = fire.value;
+            let at = facts.latest_clock(fire.t);
             due = Some(row.due_at);
             report.check(row.fired_at >= row.due_at, fire.t, || {
                 format!("run {id} was due at {}, but its fired_at is {}", row.due_at, row.fired_at)

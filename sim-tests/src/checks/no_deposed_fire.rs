@@ -18,7 +18,8 @@ pub fn check(facts: &Facts) -> Finding {
         report.count_check();
     }
     for pair in entries.windows(2) {
-        let (before, after) = (pair[0], pair[1]);
+        let before = pair[0];
+        let after = pair[1];
         report.check(after.term >= before.term, after.t, || {
             format!("entry {} of term {} follows an entry of term {}", after.index, after.term, before.term)
         });
@@ -31,7 +32,8 @@ pub fn check(facts: &Facts) -> Finding {
     }
     for (id, run) in &facts.runs {
         for pair in run.rows.windows(2) {
-            let (before, after) = (pair[0].value, pair[1].value);
+            let before = pair[0].value;
+            let after = pair[1].value;
             if !is_outcome(run, before, after) {
                 continue;
             }

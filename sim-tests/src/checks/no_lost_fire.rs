@@ -99,7 +99,8 @@ fn check_undecided(history: &History, timeline: &TaskTimeline, until: Timestamp)
     let observed_until = Timestamp::from_millis(history.wall_ms(timeline.last.t) - history.header.lateness_bound_ms);
     let until = if timeline.from_log { until } else { until.min(observed_until) };
     // A paused task's skipped occurrences are recorded in batches, less often the longer the pause lasts.
-    let (is_paused, since) = (timeline.last.status == TaskStatus::Paused, paused_since(timeline));
+    let is_paused = timeline.last.status == TaskStatus::Paused;
+    let since = paused_since(timeline);
     let recorded_by = |due: Timestamp| {
         let lag = since.map_or(PAUSED_LEDGER_LAG, |since| due.since(since).max(PAUSED_LEDGER_LAG));
         if is_paused { due.saturating_add(lag) } else { due }
@@ -258,7 +259,10 @@ impl<'h> ReasonChecker<'h> {
                 }
                 Event::Skipped { task, version, last, reason, .. } => {
                     checked += 1;
-                    let (task, version, last, reason) = (*task, *version, *last, *reason);
+                    let task = *task;
+                    let version = *version;
+                    let last = *last;
+                    let reason = *reason;
                     self.entry.skips.push(SkippedRange { task, version, last, reason, t: timed.t });
                 }
                 _ => {}

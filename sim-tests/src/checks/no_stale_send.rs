@@ -15,7 +15,9 @@ pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("no_stale_send");
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            let (node, token, attempt) = (delivered.event.node, delivered.event.token, delivered.event.attempt);
+            let node = delivered.event.node;
+            let token = delivered.event.token;
+            let attempt = delivered.event.attempt;
             let started = leases.transit.earliest_start(node, delivered.t);
             if leases.are_known() {
                 let mut granted = leases.granted_to(node, delivered.t);

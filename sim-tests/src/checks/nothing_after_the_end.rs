@@ -23,7 +23,8 @@ pub fn check(facts: &Facts) -> Finding {
     let progress: BTreeMap<NodeId, ApplyProgress> = progress.collect();
     for (id, run) in &facts.runs {
         for delivered in &run.deliveries {
-            let (node, token) = (delivered.event.node, delivered.event.token);
+            let node = delivered.event.node;
+            let token = delivered.event.token;
             // The attempt ends with the first row after the one that started it.
             let Some(position) = run.rows.iter().position(|row| row.value.token == token) else { continue };
             report.count_check();

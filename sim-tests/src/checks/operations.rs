@@ -77,7 +77,8 @@ pub fn operations(history: &History) -> Vec<Operation<'_>> {
             Event::Invoke { op, action, .. } => {
                 let items = batch_items(action);
                 positions.insert(*op, operations.len()..operations.len() + items.len());
-                let (id, invoked) = (*op, timed.t);
+                let id = *op;
+                let invoked = timed.t;
                 let pending =
                     items.iter().map(|action| Operation { id, action, invoked, returned: None, outcome: None });
                 operations.extend(pending);

@@ -83,7 +83,9 @@ impl<'h> MembershipTimeline<'h> {
             match &timed.event {
                 Event::ChangeRequested { call, change, node, request: wanted } => {
                     positions.insert(*call, timeline.calls.len());
-                    let (change, node, wanted) = (*change, *node, *wanted);
+                    let change = *change;
+                    let node = *node;
+                    let wanted = *wanted;
                     timeline.calls.push(Call { change, node, request: wanted, sent_at: t, response: None });
                 }
                 Event::ChangeReturned { call, outcome: answer } => {

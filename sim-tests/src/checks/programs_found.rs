@@ -17,7 +17,8 @@ const REGISTRATION_DELAY: u64 = 5_000_000;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("programs_found");
-    let (header, events) = (&facts.history.header, &facts.history.events);
+    let header = &facts.history.header;
+    let events = &facts.history.events;
     let workers_expire_early = header.bounds.contains_key(Bound::WorkerForgotten.name());
     let is_checkable = header.source == Source::Simulated && !workers_expire_early;
     for timed in events {
@@ -35,7 +36,8 @@ pub fn check(facts: &Facts) -> Finding {
 
 /// Returns a node that has the program and was up and registered at `t`.
 fn capable_node(facts: &Facts, t: u64) -> Option<NodeId> {
-    let (from, to) = (t.checked_sub(REGISTRATION_DELAY + facts.clock_error())?, t + facts.clock_error());
+    let from = t.checked_sub(REGISTRATION_DELAY + facts.clock_error())?;
+    let to = t + facts.clock_error();
     let was_up = |rows: &[FenceFact]| {
         let last = rows.iter().rfind(|row| row.t <= to);
         last.is_some_and(|row| row.up && row.t <= from)
@@ -76,7 +78,9 @@ mod tests {
         accepts(NAME, unrunnable(up(4001)));
         accepts(NAME, unrunnable(up(1000).at(8000).node_row(4, 2, 1, 4, false)));
         accepts(NAME, unrunnable(Script::new().node_row(2, 3, 1, 2, true)));
-        let (run, state, unable) = (run(3), RunState::Succeeded, Vec::new());
+        let run = run(3);
+        let state = RunState::Succeeded;
+        let unable = Vec::new();
         let succeeded =
             WorkEvent::ExternalRun { run, state, takes_ms: 0, unrunnable_at: unable, retried_after_fatal: false };
         accepts(NAME, up(1000).work(succeeded));

@@ -38,7 +38,8 @@ pub fn check(facts: &Facts) -> Finding {
     let exact: BTreeSet<_> = exact.collect();
     // For each order and piece: the least and the most that effects minus undos can be.
     let mut orders: BTreeMap<u64, BTreeMap<&str, (i32, i32)>> = BTreeMap::new();
-    let (mut approved, mut unjudged) = (BTreeSet::new(), BTreeSet::new());
+    let mut approved = BTreeSet::new();
+    let mut unjudged = BTreeSet::new();
     let mut last_done: BTreeMap<u64, &[String]> = BTreeMap::new();
     for (t, event) in events() {
         match event {
@@ -83,8 +84,8 @@ pub fn check(facts: &Facts) -> Finding {
                         format!("run {run} did {piece} of order {order} without an approval")
                     });
                 }
-                let (change, is_certain) =
-                    (if *is_undo { -1 } else { 1 }, confirmed.contains(run) || exact.contains(order));
+                let change = if *is_undo { -1 } else { 1 };
+                let is_certain = confirmed.contains(run) || exact.contains(order);
                 for piece in pieces {
                     let (least, most) = orders.entry(*order).or_default().entry(piece).or_default();
                     *least += if is_certain || *is_undo { change } else { 0 };
@@ -214,7 +215,8 @@ mod tests {
     #[test]
     fn a_run_must_name_what_it_counts() {
         let mut undo = UnsettledWork::default();
-        (undo.undo, undo.in_doubt) = (true, true);
+        undo.undo = true;
+        undo.in_doubt = true;
         let left = |in_doubt, undo_owed, is_forced| {
             with(OrderEvent::Left { run: RunId(9), in_doubt, undo_owed, is_forced, unsettled: vec![undo.clone()] })
         };
@@ -230,7 +232,8 @@ mod tests {
         refuses("recovery", names_nothing(false));
         let names_doubt_of = |run| {
             let mut doubt = UnsettledWork::default();
-            (doubt.run, doubt.in_doubt) = (RunId(run), true);
+            doubt.run = RunId(run);
+            doubt.in_doubt = true;
             with(OrderEvent::Left {
                 run: RunId(9),
                 in_doubt: 1,
@@ -247,7 +250,8 @@ mod tests {
     fn a_retry_must_follow_its_plan() {
         let planned = |action: &str, items, kept_items| {
             let mut line = PlannedStep::default();
-            (line.action, line.items) = (action.to_owned(), items);
+            line.action = action.to_owned();
+            line.items = items;
             let mut step = Box::new(StepView::new("a", StepState::Succeeded));
             step.kept = kept_items > 0;
             with(OrderEvent::Planned { run: RunId(9), lines: vec![line], step, kept_items })

@@ -11,7 +11,8 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("replica_determinism");
-    let (mut hashes, mut digests) = (BTreeMap::new(), BTreeMap::new());
+    let mut hashes = BTreeMap::new();
+    let mut digests = BTreeMap::new();
     for (node, observations) in &facts.replicas {
         for observation in observations {
             match observation.value {

@@ -65,8 +65,11 @@ fn state_fits_result(last: AttemptResult, state: RunState) -> bool {
 
 /// Checks the end of an attempt, given the run's rows before and after it.
 fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
-    let (old, new) = (before.value, after.value);
-    let (t, attempt, id) = (after.t, old.attempt, old.run);
+    let old = before.value;
+    let new = after.value;
+    let t = after.t;
+    let attempt = old.attempt;
+    let id = old.run;
     let stamp = facts.entry_time(new.index);
     // A cluster that has only just started gives its shards their first owners.
     if old.is_unowned() {
@@ -114,7 +117,9 @@ fn check_attempt_end(facts: &Facts, run: &RunFacts, before: &At<&RunRow>, after:
     let retried_at_once =
         expected == Some(RunState::Retrying) && new.state == RunState::Running && run.had_retry_now(t);
     report.check(expected == Some(new.state) || retried_at_once, t, || {
-        let (result, status, state) = (record.result, record.status, new.state.as_str());
+        let result = record.result;
+        let status = record.status;
+        let state = new.state.as_str();
         format!("run {id} is {state} after attempt {attempt} ended as {result:?} {status:?}; it should be {expected:?}")
     });
     if record.result == AttemptResult::TimedOut
@@ -195,7 +200,8 @@ fn check_backoff(
 /// Checks the end of a backoff, or the failure of a run that waits for its first attempt. `before` and `after` are its
 /// rows.
 fn check_backoff_end(facts: &Facts, before: &At<&RunRow>, after: &At<&RunRow>, report: &mut Report) {
-    let (old, new) = (before.value, after.value);
+    let old = before.value;
+    let new = after.value;
     let (Some(spec), Some(stamp)) = (facts.spec(old.occurrence.task, old.version), facts.entry_time(new.index)) else {
         return;
     };
@@ -272,7 +278,8 @@ fn check_no_ignored_response(
     let response = responses(run, before.value.token)
         .find(|(at, _)| *at < until && *at + allowances::RESPONSE_TRANSIT.in_fast_world() < after.t);
     report.check(response.is_none(), after.t, || {
-        let (attempt, id) = (before.value.attempt, before.value.run);
+        let attempt = before.value.attempt;
+        let id = before.value.run;
         format!("attempt {attempt} of run {id} got the response {response:?} in time, but is recorded as unanswered")
     });
 }
@@ -291,7 +298,8 @@ fn check_attempt_duration(facts: &Facts, run: &RunFacts, began: &At<&RunRow>, en
     let last_seen = ended.unwrap_or_else(|| facts.history.end());
     report.check(last_seen <= until, last_seen, || {
         let RunRow { run, attempt, .. } = began.value;
-        let (lasted, timeout) = ((last_seen - began.t) / 1000, spec.timeout);
+        let lasted = (last_seen - began.t) / 1000;
+        let timeout = spec.timeout;
         let deadline = spec.deadline.unwrap_or_default();
         format!(
             "attempt {attempt} of run {run} lasted {lasted} ms according to the log; its timeout is {timeout} \
@@ -529,7 +537,11 @@ mod tests {
         let then = |script: Script, at, row: &RunRow| answered(script, 500, waits.clone()).at(at).entry(7).row(row);
         accepts(NAME, then(until(20), 31_000, &again(&waits)));
         refuses(NAME, then(until(20), 31_001, &again(&waits)));
-        let expired = changed(&waits, |row| (row.index, row.state, row.retry_at) = (7, RunState::Failed, None));
+        let expired = changed(&waits, |row| {
+            row.index = 7;
+            row.state = RunState::Failed;
+            row.retry_at = None;
+        });
         accepts(NAME, then(until(20), 30_001, &expired));
         refuses(NAME, then(until(20), 30_000, &expired));
         refuses(NAME, then(running(), 30_001, &expired));

@@ -10,12 +10,15 @@ use crate::verdict::Finding;
 
 pub fn check(facts: &Facts) -> Finding {
     let mut report = Report::new("same_id");
-    let (mut ids, mut works, mut is_held) = (BTreeMap::new(), BTreeMap::new(), false);
+    let mut ids = BTreeMap::new();
+    let mut works = BTreeMap::new();
+    let mut is_held = false;
     for timed in &facts.history.events {
         let (t, Event::Restore(event)) = (timed.t, &timed.event) else { continue };
         match event {
             RestoreEvent::Arrived { work, id } => {
-                let (first_id, first_work) = (*ids.entry(work).or_insert(id), *works.entry(id).or_insert(work));
+                let first_id = *ids.entry(work).or_insert(id);
+                let first_work = *works.entry(id).or_insert(work);
                 report.check(first_id == id, t, || format!("{work} is done twice, as {first_id} and as {id}"));
                 report.check(first_work == work, t, || {
                     format!("{work} is dropped, because {first_work} had its id {id}")

@@ -17,10 +17,12 @@ pub fn check(facts: &Facts) -> Finding {
     started.sort_by_key(|row| row.value.token);
     let mut owners: BTreeMap<ShardId, (u64, _)> = BTreeMap::new();
     for row in started {
-        let (shard, now) = (ShardId::of(row.value.occurrence.task), (row.value.epoch, row.value.owner));
+        let shard = ShardId::of(row.value.occurrence.task);
+        let now = (row.value.epoch, row.value.owner);
         let before = *owners.get(&shard).unwrap_or(&now);
         report.check(now == before || now.0 > before.0, row.t, || {
-            let (now, before) = ((now.1, now.0), (before.1, before.0));
+            let now = (now.1, now.0);
+            let before = (before.1, before.0);
             format!(
                 "shard {} went from node {} (epoch {}) to node {} (epoch {}) without a later epoch",
                 shard.0, before.0, before.1, now.0, now.1
@@ -40,7 +42,10 @@ mod tests {
     #[test]
     fn another_owner_has_a_later_epoch() {
         let started = |index, owner, epoch| {
-            changed(&fired(index, index as i64), |row| (row.owner, row.epoch) = (NodeId(owner), epoch))
+            changed(&fired(index, index as i64), |row| {
+                row.owner = NodeId(owner);
+                row.epoch = epoch;
+            })
         };
         let script = |owner, epoch| Script::new().row(&started(4, 1, 2)).row(&started(6, owner, epoch));
         accepts("shard_epochs", script(1, 2));

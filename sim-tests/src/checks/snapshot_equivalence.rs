@@ -17,7 +17,8 @@ pub fn check(facts: &Facts) -> Finding {
     let installs: Vec<Install> =
         facts.replicas.iter().filter_map(|(node, observations)| first_install(*node, observations)).collect();
     // The reference values, from each node up to its first snapshot install.
-    let (mut hashes, mut digests) = (BTreeMap::new(), BTreeMap::new());
+    let mut hashes = BTreeMap::new();
+    let mut digests = BTreeMap::new();
     for (node, observations) in &facts.replicas {
         let before_install = installs
             .iter()

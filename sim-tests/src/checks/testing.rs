@@ -381,7 +381,8 @@ impl Script {
     }
 
     pub fn skip(self, index: u64, first_s: i64, last_s: i64, reason: Reason) -> Self {
-        let (first, last) = (second(first_s), second(last_s));
+        let first = second(first_s);
+        let last = second(last_s);
         self.event(Event::Skipped { index, task: TASK, version: 1, first, last, count: 1, reason })
     }
 
@@ -396,7 +397,9 @@ impl Script {
     }
 
     pub fn lease_of_term(self, node: u64, incarnation: u64, by: u64, term: u64, lasts_ms: u64) -> Self {
-        let (node, by, lasts_us) = (NodeId(node), NodeId(by), lasts_ms * 1000);
+        let node = NodeId(node);
+        let by = NodeId(by);
+        let lasts_us = lasts_ms * 1000;
         self.event(Event::Lease { node, incarnation, by, term, lasts_us })
     }
 
@@ -429,7 +432,10 @@ impl Script {
     /// Appends the Raft state of a node that installed a snapshot at entry `index`.
     pub fn snapshot(self, node: u64, index: u64) -> Self {
         self.raft(node, 1, |state| {
-            (state.last, state.committed, state.applied, state.snapshot) = (index, index, index, index);
+            state.last = index;
+            state.committed = index;
+            state.applied = index;
+            state.snapshot = index;
             state.voted_for = Some(NodeId(1));
         })
     }
@@ -540,7 +546,10 @@ impl Script {
     /// Appends a node's report of the voters set by entry `index` in term 1.
     pub fn members(self, node: u64, index: u64, voters: &[u64]) -> Self {
         let voters = voters.iter().copied().map(NodeId).collect();
-        let (node, term, joint, learners) = (NodeId(node), 1, false, Vec::new());
+        let node = NodeId(node);
+        let term = 1;
+        let joint = false;
+        let learners = Vec::new();
         self.event(Event::Members(Members { node, term, index, joint, voters, learners }))
     }
 
@@ -623,7 +632,8 @@ impl Script {
             event: None,
         };
         let tally = Tally { fired: runs.len() as u64, ..Tally::default() };
-        let (items, folded) = (runs.iter().map(entry).collect(), Tally::default());
+        let items = runs.iter().map(entry).collect();
+        let folded = Tally::default();
         let ledger = LedgerView { task_id: TASK, decided_until: None, tally, folded, items, next_page_token: None };
         self.event(Event::FinalLedger { ledger })
     }
@@ -661,7 +671,9 @@ impl Script {
     }
 
     pub fn heartbeat(self, fire: u64, index: u64, asked_ms: u64, response: HeartbeatOutcome) -> Self {
-        let (run, token, asked) = (run(fire), Token(log_position(index)), asked_ms * 1000);
+        let run = run(fire);
+        let token = Token(log_position(index));
+        let asked = asked_ms * 1000;
         self.work(WorkEvent::Heartbeat { run, token, sent_at: asked, outcome: response, saves: false })
     }
 
@@ -673,7 +685,9 @@ impl Script {
         result: WorkResult,
         response: CompletionOutcome,
     ) -> Self {
-        let (run, token, asked) = (run(fire), Token(log_position(index)), asked_ms * 1000);
+        let run = run(fire);
+        let token = Token(log_position(index));
+        let asked = asked_ms * 1000;
         self.work(WorkEvent::Completed { run, token, sent_at: asked, result, outcome: response })
     }
 
@@ -711,7 +725,10 @@ pub fn long(fires: u64) -> History {
         .started(2)
         .started(3)
         .members(1, 1, &[1, 2, 3])
-        .raft(1, 1, |state| (state.leads, state.voted_for) = (true, Some(NodeId(1))))
+        .raft(1, 1, |state| {
+            state.leads = true;
+            state.voted_for = Some(NodeId(1));
+        })
         .node(1, NodeEvent::Leads { term: 1 })
         .at(100)
         .entry(2)
@@ -741,7 +758,8 @@ pub fn long(fires: u64) -> History {
         )
         .returned(3, Outcome::Refused { status: 409, code: "task_exists".into() });
     for nth in 0..fires {
-        let (index, due) = (4 + 2 * nth, 10 + 10 * nth as i64);
+        let index = 4 + 2 * nth;
+        let due = 10 + 10 * nth as i64;
         let run = fired(index, due);
         let done = changed(&ended(&run, index + 1, RunState::Succeeded), |row| {
             row.last = Some(AttemptRecord { status: Some(200), ..record(&run, AttemptResult::Succeeded) });
@@ -755,7 +773,8 @@ pub fn long(fires: u64) -> History {
         script = script.entry(index + 1).row(&done).apply(1, index + 1, 0);
     }
     // One more run, whose first attempt fails.
-    let (index, due) = (4 + 2 * fires, 10 + 10 * fires as i64);
+    let index = 4 + 2 * fires;
+    let due = 10 + 10 * fires as i64;
     let run = fired(index, due);
     let delivery = fires + 1;
     let waits = changed(&retrying(&run, index + 1, due + 1), |row| {

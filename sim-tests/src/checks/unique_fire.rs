@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn two_runs_of_one_occurrence_are_a_violation() {
-        let (one, two) = (fired(5, 10), fired(6, 10));
+        let one = fired(5, 10);
+        let two = fired(6, 10);
         refuses(NAME, Script::new().entry(5).row(&one).entry(6).row(&two));
         // With real processes, the duplicate shows in deliveries and in the final state.
         refuses(NAME, Script::new().real().deliver(1, &one).deliver(2, &two));

@@ -22,7 +22,9 @@ pub fn check(facts: &Facts) -> Finding {
     let worker_runs = WorkerRuns::new(facts);
     // Since when each run has been claimable, the finished waits of runs, and the intervals in which claims were
     // pending.
-    let (mut ready, mut waits, mut pending_claims) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+    let mut ready = BTreeMap::new();
+    let mut waits = Vec::new();
+    let mut pending_claims = BTreeSet::new();
     for timed in &facts.history.events {
         match &timed.event {
             Event::Work(WorkEvent::StageChanged { run, queue, to: RunStage::Queue })

@@ -135,7 +135,8 @@ pub fn in_parallel<T: Sync, R: Send>(
     work: impl Fn(&T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
     let jobs = jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)).max(1);
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let next = AtomicUsize::new(0);
+    let results = Mutex::new(BTreeMap::new());
     let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < items.len());
     thread::scope(|scope| {
         for _ in 0..jobs.min(items.len()) {

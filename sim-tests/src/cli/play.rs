@@ -70,13 +70,15 @@ impl Play {
 
     fn play_file(&self, file: &Path, simulator: &Simulator) -> Result<(PlayResult, TrialResult)> {
         let first = read_scenario(Some(file))?.seed.unwrap_or(1);
-        let (mut tried, mut absent_faults) = (0, None::<Vec<String>>);
+        let mut tried = 0;
+        let mut absent_faults = None::<Vec<String>>;
         let mut cpu_ms = 0;
         loop {
             let seed = first + tried;
             tried += 1;
             let result = simulator.run(&Trial { scenario: Some(file), seed, ..Trial::default() })?;
-            let (mut absent, mut never_ran) = (Vec::new(), Vec::new());
+            let mut absent = Vec::new();
+            let mut never_ran = Vec::new();
             if let TrialResult::Completed(summary) = &result {
                 cpu_ms += summary.facts.cpu_ms.unwrap_or_default();
                 absent = absent_faults.take().unwrap_or_else(|| summary.absent_faults.clone());
@@ -90,7 +92,8 @@ impl Play {
             let replay = Case { scenario: Some(file.into()), planted: None }.replay_command(seed);
             let absent = absent.first().map(|fault| format!("the fault {fault} took place in no seed"));
             let why = (!result.passed()).then(|| result.describe()).or(absent);
-            let (scenario, held) = (file.into(), why.is_none());
+            let scenario = file.into();
+            let held = why.is_none();
             return Ok((PlayResult { scenario, seed, tried, cpu_ms, held, why, never_ran, replay }, result));
         }
     }

@@ -61,10 +61,12 @@ impl Run {
             let expanded = Scenario { seed: Some(seed), ..generate::expand_scenario(&scenario, seed) };
             write_file(file, &expanded.text()?)?;
         }
-        let (started, cpu_at_start) = (Instant::now(), cpu_time());
+        let started = Instant::now();
+        let cpu_at_start = cpu_time();
         let job = SimJob { scenario, seed, planted: self.case.planted.clone(), prints_logs: self.logs };
         let mut simulated = simulator::simulate(&job)?;
-        let (real, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_at_start));
+        let real = started.elapsed();
+        let cpu = cpu_time().saturating_sub(cpu_at_start);
         let facts = RunDetails {
             time_scale: Some(job.scenario.time_scale),
             trace_hash: Some(format!("{:016x}", simulated.trace_hash)),

@@ -68,7 +68,8 @@ impl Speed {
         out: Output,
     ) -> Result<Row> {
         let started = Instant::now();
-        let (mut speeds, mut real_speeds) = (Vec::new(), Vec::new());
+        let mut speeds = Vec::new();
+        let mut real_speeds = Vec::new();
         for seed in 1..=self.runs {
             out.progress(&format!("{workload}, {nodes} nodes: run {seed} of {}", self.runs));
             let result = simulator.run(&Trial { scenario, seed, ..Trial::default() })?;

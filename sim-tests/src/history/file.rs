@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn an_offered_event_is_read_under_both_names_of_its_field() {
         let mut history = super::read(&include_bytes!("../../tests/histories/late-fire.jsonl")[..]).unwrap();
-        let (at, event) = (Timestamp::from_millis(0), Sample::default());
+        let at = Timestamp::from_millis(0);
+        let event = Sample::default();
         let event =
             Event::Inbox(InboxEvent::Offered { at, event, is_from_source: true, timing: None, is_duplicate: None });
         history.events.push(Timed { t: history.end(), event });

@@ -40,9 +40,11 @@ pub fn occurrences(
     calendars: &Calendars,
     until: Timestamp,
 ) -> Result<BTreeMap<Timestamp, Occurrence>, ParseError> {
-    let (mut found, span) = (BTreeMap::<_, Occurrence>::new(), (anchors.since.as_millis(), until.as_millis()));
+    let mut found = BTreeMap::<_, Occurrence>::new();
+    let span = (anchors.since.as_millis(), until.as_millis());
     for schedule in &spec.schedules {
-        let (rules, own) = (Rules::new(schedule, calendars)?, OwnTimes::new(spec, schedule.base(), anchors, reach));
+        let rules = Rules::new(schedule, calendars)?;
+        let own = OwnTimes::new(spec, schedule.base(), anchors, reach);
         for (times, is_own) in [(own.between(span)?, true), (rules.shifted(&own, span)?, false)] {
             for at in times {
                 let occurrence = found.entry(Timestamp::from_millis(at)).or_default();
@@ -96,7 +98,8 @@ impl OwnTimes {
     }
 
     fn between(&self, (after, until): (i64, i64)) -> Result<Vec<i64>, ParseError> {
-        let (after, until) = (Timestamp::from_millis(after), Timestamp::from_millis(until));
+        let after = Timestamp::from_millis(after);
+        let until = Timestamp::from_millis(until);
         Ok(super::occurrences(&self.spec, self.anchors, after, until)?.into_iter().map(Timestamp::as_millis).collect())
     }
 }
@@ -134,7 +137,8 @@ impl<'a> Rules<'a> {
 
     /// Returns whether `only_in` has a part of a day, and `except_in` does not have all of it.
     fn is_working_day(&self, day: i64) -> bool {
-        let (start, end) = (instant(&self.day_zone, day, 0), instant(&self.day_zone, day + 1, 0));
+        let start = instant(&self.day_zone, day, 0);
+        let end = instant(&self.day_zone, day + 1, 0);
         let has_part = |calendar: &Calendar| {
             calendar.has_day(day)
                 || calendar.has_hour(day - 1, DAY)
@@ -150,7 +154,8 @@ impl<'a> Rules<'a> {
     /// Lists the occurrences that `shift` moves into `(after, until]`.
     fn shifted(&self, own: &OwnTimes, (after, until): (i64, i64)) -> Result<Vec<i64>, ParseError> {
         let Some(shift) = self.shift else { return Ok(Vec::new()) };
-        let (step, mut times) = (if shift == Shift::Next { -1 } else { 1 }, Vec::new());
+        let step = if shift == Shift::Next { -1 } else { 1 };
+        let mut times = Vec::new();
         let days = local(&self.day_zone, after).0..=local(&self.day_zone, until).0;
         for day in days.filter(|day| self.is_working_day(*day)) {
             let others = (1..=limits::SHIFT_DAYS as i64).map(|distance| day + distance * step);
@@ -216,7 +221,8 @@ impl<'a> Calendar<'a> {
     }
 
     fn has_day(&self, day: i64) -> bool {
-        let (spec, text) = (self.spec, date(day).to_string());
+        let spec = self.spec;
+        let text = date(day).to_string();
         let is_listed = |entry: &String| match entry.split_once('/') {
             Some((first, last)) => first <= text.as_str() && text.as_str() <= last,
             None => text.ends_with(entry.as_str()),
@@ -251,14 +257,16 @@ fn date(day: i64) -> NaiveDate {
 
 fn parse_weekdays(text: &str) -> Option<Vec<Weekday>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.parse::<Weekday>().ok()?, last.parse::<Weekday>().ok()?);
+    let first = first.parse::<Weekday>().ok()?;
+    let last = last.parse::<Weekday>().ok()?;
     Some(std::iter::successors(Some(first), |day| (*day != last).then(|| day.succ())).collect())
 }
 
 fn parse_hours(text: &str) -> Option<(i64, i64)> {
     let time = |text: &str| Some(i64::from(text.parse::<NaiveTime>().ok()?.num_seconds_from_midnight()) * 1000);
     let (start, end) = text.split_once('-')?;
-    let (start, end) = (time(start)?, time(end)?);
+    let start = time(start)?;
+    let end = time(end)?;
     Some((start, if end < start { end + DAY } else { end }))
 }
 

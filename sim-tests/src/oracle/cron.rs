@@ -129,7 +129,8 @@ impl Cron {
             return false;
         }
         // If both day fields are restricted, a date matches when either field does.
-        let (day, weekday) = (self.days.matches(date), self.weekdays.matches(date));
+        let day = self.days.matches(date);
+        let weekday = self.weekdays.matches(date);
         if self.days.starred || self.weekdays.starred { day && weekday } else { day || weekday }
     }
 }

@@ -34,7 +34,8 @@ impl Zone {
     /// before the gap.
     pub fn instant_of(&self, local: i64) -> i64 {
         // Two days is more than any offset or any change of offset.
-        let (before, after) = (self.offset_at(local - 2 * DAY), self.offset_at(local + 2 * DAY));
+        let before = self.offset_at(local - 2 * DAY);
+        let after = self.offset_at(local + 2 * DAY);
         let valid_offset = [before, after].into_iter().find(|offset| self.offset_at(local - offset) == *offset);
         local - valid_offset.unwrap_or(before)
     }
@@ -56,7 +57,8 @@ fn offset_periods(zone: &Zone, from: i64, to: i64) -> Vec<OffsetPeriod> {
         let before = periods.last().map_or(offset, |last| last.offset);
         if offset != before {
             // Bisect to find the first second with the new offset.
-            let (mut low, mut high) = (second, next);
+            let mut low = second;
+            let mut high = next;
             while high - low > 1 {
                 let middle = low + (high - low) / 2;
                 if zone.offset_at(middle) == before { low = middle } else { high = middle }
@@ -83,7 +85,8 @@ pub fn scan(cron: &Cron, zone: &Zone, dst: Dst, after: i64, until: i64) -> Vec<i
     let mut latest_local = i64::MIN;
     let mut previous_end = None;
     for OffsetPeriod { start, end, offset } in offset_periods(zone, after - LONGEST_FOLD, until + 1) {
-        let (from, to) = (start + offset, end + offset);
+        let from = start + offset;
+        let to = end + offset;
         if let Some(previous_end) = previous_end.filter(|previous_end| *previous_end < from)
             && fires_after_gap
             && (after + 1..=until).contains(&start)

@@ -7,7 +7,8 @@ use super::Step;
 use super::stored::{RowView, prefix_of};
 
 pub(super) fn check(step: &Step) {
-    let (old, new) = (step.old_rows(), step.new_rows());
+    let old = step.old_rows();
+    let new = step.new_rows();
     let role = |state: RowView, name| state.subspace_row::<Role>(Subspace::Role, "", name);
     let secret = |state: RowView, namespace, name| state.subspace_row::<Secret>(Subspace::Secret, namespace, name);
     match step.command {

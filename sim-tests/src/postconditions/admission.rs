@@ -34,7 +34,9 @@ pub(super) fn check(step: &Step) {
 
 fn check_admission(step: &Step, run: &Run, flow: &RunPolicyState, is_admitted: bool) {
     let wait_queue = |key: Vec<u8>| step.old_rows().get::<WaitQueue>(NAMES, &key).unwrap_or_default();
-    let (namespace, concurrency, rate) = (&flow.namespace, flow.flow.concurrency.as_ref(), flow.flow.rate.as_ref());
+    let namespace = &flow.namespace;
+    let concurrency = flow.flow.concurrency.as_ref();
+    let rate = flow.flow.rate.as_ref();
     let permits = concurrency
         .map(|policy| (wait_queue(key_of(Subspace::WaitQueue, namespace, &policy.key)), u64::from(policy.permits())));
     let has_permit = permits.as_ref().is_none_or(|(wait_queue, limit)| wait_queue.under_way < *limit);

@@ -193,7 +193,8 @@ fn check_dedup_key(step: &Step, run: &Run) {
 
 fn check_deduplicated(step: &Step, earlier: &RunReply) {
     let Some((name, _)) = step.target_task() else { return };
-    let (task, namespace) = (step.find_task(&name), &name.namespace);
+    let task = step.find_task(&name);
+    let namespace = &name.namespace;
     let Some(dedup) = task.and_then(|task| task.flow.as_ref()?.dedup.as_ref()) else {
         return step.require_all([("the task has a dedup key", false)]);
     };

@@ -128,14 +128,16 @@ impl Tracker {
     /// Checks the next log entry, and adds its writes to the tracked state.
     pub fn check_entry(&mut self, index: u64, entry: &Entry, replies: &[Reply], rows: Vec<Row>) -> CheckResult {
         let is_advanced = advances_workflows(entry, &rows);
-        let (result, mut rows) = (RefCell::default(), rows.into_iter());
+        let result = RefCell::default();
+        let mut rows = rows.into_iter();
         // After the last command, `apply` advances workflow runs. Those rows are checked like the rows of a command
         // that has no effect of its own.
         let advance = (Command::Evaluations { items: Vec::new() }, Reply::Done);
         let advance = is_advanced.then_some((&advance.0, &advance.1));
         for (command, reply) in entry.commands.iter().zip(replies).chain(advance) {
             let actor = if let Command::By(acting) = command { Some(&acting.by) } else { None };
-            let (command, mut written) = (command.inner(), Writes::of_next_command(&mut rows));
+            let command = command.inner();
+            let mut written = Writes::of_next_command(&mut rows);
             written.stored.keep_changes_of(&self.stored);
             if let Some(level) = self.level {
                 let time = entry.time;

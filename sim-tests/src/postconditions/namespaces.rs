@@ -11,7 +11,8 @@ use super::stored::{PARTITION, RowView};
 use super::{Step, access};
 
 pub(super) fn check(step: &Step) {
-    let (old, new) = (step.old_rows(), step.new_rows());
+    let old = step.old_rows();
+    let new = step.new_rows();
     let settings = |state: RowView, name| {
         state.namespace(name).map(|row| (row.quota(), row.networks.as_deref().cloned().unwrap_or_default()))
     };
@@ -106,7 +107,8 @@ fn check_quota(step: &Step) {
 }
 
 fn check_created(step: &Step, name: &str, change: NamespaceChange) {
-    let (old, new) = (step.old_rows().namespace(name), step.new_rows().namespace(name));
+    let old = step.old_rows().namespace(name);
+    let new = step.new_rows().namespace(name);
     let is_new = |row: &Namespace| {
         let is_from_this_entry = row.place.is_some_and(|position| position.index() == step.index);
         is_from_this_entry && *row == Namespace { place: row.place, ..Namespace::new(step.time, Counts::default()) }
@@ -119,7 +121,8 @@ fn check_created(step: &Step, name: &str, change: NamespaceChange) {
 }
 
 fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
-    let (old, new) = (step.old_rows(), step.new_rows());
+    let old = step.old_rows();
+    let new = step.new_rows();
     let keys = |state: RowView| state.keys(IDEM, &schema::namespaced_key(PARTITION, name, "")).len();
     let exceeds_batch = keys(old).max(old.count(Subspace::Worker, name)) > max_keys as usize;
     if exceeds_batch || old.namespace(name).is_some_and(|row| !is_empty(&row)) {

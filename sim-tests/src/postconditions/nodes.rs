@@ -53,7 +53,8 @@ fn check_shard_moves(step: &Step, listed: &[(ShardId, NodeId)]) {
         let unowned = || vec![ShardOwner::default(); ShardId::COUNT.into()];
         state.get::<ShardTable>(META, &schema::meta_key(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
     };
-    let (old, new) = (table(step.old_rows()), table(step.new_rows()));
+    let old = table(step.old_rows());
+    let new = table(step.new_rows());
     let is_up = |id: NodeId| node_row(step, id).is_some_and(|node| node.up);
     let is_valid_move = |(shard, (old, new)): (u16, (&ShardOwner, &ShardOwner))| match listed
         .iter()

@@ -15,7 +15,8 @@ use super::Step;
 use super::stored::{RowView, key_of, prefix_of};
 
 pub(super) fn check(step: &Step) {
-    let (old, new) = (step.old_rows(), step.new_rows());
+    let old = step.old_rows();
+    let new = step.new_rows();
     match (step.command, step.reply) {
         (Command::PutQueue { namespace, queue, settings }, _) => {
             let existing = old.queue(namespace, queue).unwrap_or_else(|| Queue::new(step.time, *settings));
@@ -110,7 +111,9 @@ fn check_wakeups(step: &Step, namespace: &str, name: &str) {
 }
 
 fn check_claim(step: &Step, claim: &Claim, reply: &ClaimReply) {
-    let (old, new, namespace) = (step.old_rows(), step.new_rows(), claim.worker.namespace.as_str());
+    let old = step.old_rows();
+    let new = step.new_rows();
+    let namespace = claim.worker.namespace.as_str();
     let worker = step.before.workers.get(&claim.worker);
     let returned: Vec<(RunId, Token)> = reply.runs.iter().map(|claimed| (claimed.run, claimed.token)).collect();
     let taken = check_leases(step, claim);

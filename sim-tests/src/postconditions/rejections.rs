@@ -95,7 +95,8 @@ fn task_cause(step: &Step, code: Code) -> Option<bool> {
 }
 
 fn namespace_cause(step: &Step, code: Code) -> Option<bool> {
-    let (old, namespace) = (step.old_rows(), step.command.audit_action()?.namespace?);
+    let old = step.old_rows();
+    let namespace = step.command.audit_action()?.namespace?;
     let row = old.namespace(namespace);
     Some(match (code, step.command) {
         (Code::NamespaceNotFound, _) => row.is_none(),

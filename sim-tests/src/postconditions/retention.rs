@@ -172,7 +172,8 @@ fn ends_before(key: &[u8], row: &LedgerRow, before: Timestamp) -> bool {
 
 /// Checks that a compaction removes those of the named entries that are not needed. Returns how many it removed.
 fn check_compaction(step: &Step, task: &TaskState, entries: &[(Timestamp, Origin)], before: Timestamp) -> usize {
-    let (removed, mut expected) = (step.written.stored.removed(LEDGER, &[]), Vec::new());
+    let removed = step.written.stored.removed(LEDGER, &[]);
+    let mut expected = Vec::new();
     let is_named = |key: &[u8]| {
         schema::parse_ledger_key(key).is_some_and(|entry| entries.contains(&(entry.scheduled_at, entry.origin)))
     };
@@ -243,7 +244,8 @@ pub(super) fn is_dead_letter(state: RowView, namespace: &str, run: &Run) -> bool
 
 /// Checks that a permanently failed run is a dead letter until it is replayed, purged or removed.
 fn check_dead_letters(step: &Step) {
-    let (old_rows, new_rows) = (step.old_rows(), step.new_rows());
+    let old_rows = step.old_rows();
+    let new_rows = step.new_rows();
     let namespace = |run: &Run| step.task(run.task).map_or("", |task| &task.namespace);
     let ended = step.written.runs.values().filter_map(|rows| rows.last()).filter(|run| run.state.is_finished());
     let never_fired = step.written.ended.iter().filter(|run| old_rows.ended_run(run.id).is_none());

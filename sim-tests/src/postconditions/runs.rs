@@ -38,7 +38,8 @@ fn check_children_cancelled(step: &Step, parent: &Run) {
 }
 
 fn check_row(step: &Step, run: &Run) {
-    let (has_ended, is_running) = (run.state.is_finished(), run.state == RunState::Running);
+    let has_ended = run.state.is_finished();
+    let is_running = run.state == RunState::Running;
     let ended_attempts = run.attempts.last().map_or(0, |last| last.number);
     let limited = run.flow.as_deref().filter(|flow| flow.flow.concurrency.is_some() && run.shards().is_none());
     let is_admitted = is_running || run.is_in_queue();

@@ -13,7 +13,8 @@ use super::Step;
 use super::stored::{DELETIONS, RowView};
 
 pub(super) fn check(step: &Step) {
-    let (mut latest, mut moved) = (BTreeMap::<TaskId, &TaskState>::new(), 0);
+    let mut latest = BTreeMap::<TaskId, &TaskState>::new();
+    let mut moved = 0;
     for task in &step.written.tasks {
         let before = latest.insert(task.id, task).or_else(|| step.before.tasks.get(&task.id));
         if before.is_none_or(|before| before.version != task.version) {

@@ -117,7 +117,8 @@ fn leased(confirmed: bool) -> Run {
 
 fn succeeded() -> Run {
     let Run { token, .. } = leased(true);
-    let (node, result) = (NodeId::default(), AttemptResult::Succeeded);
+    let node = NodeId::default();
+    let result = AttemptResult::Succeeded;
     let record = AttemptRecord {
         number: 1,
         token,
@@ -172,7 +173,8 @@ fn complete(token: Token) -> Applied {
 
 /// Returns the violations when this command is applied to this run.
 fn violations(before: Run, Applied { command, reply, run, effects, others }: Applied) -> Vec<String> {
-    let (runs, workers) = ([(before.id, before)].into(), [(worker(), worker_row())].into());
+    let runs = [(before.id, before)].into();
+    let workers = [(worker(), worker_row())].into();
     let mut tracker = Tracker { level: Some(Level::NEWEST), runs, workers, ..Tracker::default() };
     let queue = Queue { waiting: 1, ..Queue::new(NOW, QueueSettings::default()) };
     tracker.stored.write(NAMES, key_of(Subspace::Queue, "default", "mail"), Some(codec::encode(&queue, Level::NEWEST)));
@@ -231,8 +233,10 @@ fn a_missing_effect_is_a_violation() {
 
 #[test]
 fn a_heartbeat_renews_only_its_own_attempt() {
-    let (own, other) = (leased(true).token, Token::at(position(7)));
-    let (renewed, ended) = (HeartbeatReply::Leased(Millis::from_secs(3)), HeartbeatReply::Ended(RunState::Succeeded));
+    let own = leased(true).token;
+    let other = Token::at(position(7));
+    let renewed = HeartbeatReply::Leased(Millis::from_secs(3));
+    let ended = HeartbeatReply::Ended(RunState::Succeeded);
     assert_eq!(violations(leased(false), heartbeat(own, renewed)), [""; 0]);
     assert_eq!(violations(leased(false), heartbeat(other, HeartbeatReply::Lost)), [""; 0]);
     assert_eq!(violations(succeeded(), heartbeat(own, ended)), [""; 0]);
@@ -294,7 +298,8 @@ fn a_rejected_command_must_write_nothing() {
 
 #[test]
 fn a_rejection_must_have_a_cause() {
-    let (namespace, run) = (String::from("default"), waiting().id);
+    let namespace = String::from("default");
+    let run = waiting().id;
     let rejected = |command, code| Applied {
         command,
         reply: Reply::Rejected(Rejection::new(code, "no")),

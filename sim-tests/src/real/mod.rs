@@ -82,7 +82,8 @@ pub fn drive(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
 
 async fn stop_signal() -> Result<&'static str> {
     use tokio::signal::unix::{SignalKind, signal};
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
     Ok(tokio::select! {
         _ = interrupt.recv() => "Ctrl-C",
@@ -104,8 +105,10 @@ async fn run(job: &RealJob, progress: &(dyn Fn(&str) + Sync)) -> Result<RealResu
 
     let (recorder, epoch) = start_recorder();
     let listen = || async { TcpListener::bind((sandbox.host(), 0)).await.context("listening for webhooks") };
-    let (listener, other) = (listen().await?, listen().await?);
-    let (webhook_address, other_address) = (listener.local_addr()?.to_string(), other.local_addr()?.to_string());
+    let listener = listen().await?;
+    let other = listen().await?;
+    let webhook_address = listener.local_addr()?.to_string();
+    let other_address = other.local_addr()?.to_string();
     let receiver = Receiver::new(&other_address, recorder.clone());
     let source_nodes = SourceNodes::new(sandbox.has_network());
     for listener in [listener, other] {

@@ -133,7 +133,8 @@ impl<'s> Nemesis<'s> {
 
     /// Waits until `nodes` have the same leader, have caught up and have no live runs. Returns `false` on timeout.
     pub async fn converge(&mut self, nodes: &[NodeId], timeout: Duration, progress: &dyn Fn(&str)) -> Result<bool> {
-        let (started, end) = (Instant::now(), self.time_after(timeout));
+        let started = Instant::now();
+        let end = self.time_after(timeout);
         while self.recorder.now() < end {
             if self.monitor.has_converged(nodes, started) {
                 self.record_digests(nodes).await;
@@ -163,7 +164,8 @@ impl<'s> Nemesis<'s> {
             }
             if now >= self.last_progress_us + PROGRESS_INTERVAL_US {
                 self.last_progress_us = now;
-                let (nodes, leader) = (self.machines.running().len(), self.leader());
+                let nodes = self.machines.running().len();
+                let leader = self.leader();
                 let leader = leader.map_or_else(|| "no leader".into(), |leader| format!("leader is node {leader}"));
                 progress(&format!(
                     "{} s {phase}: {nodes} nodes running, {leader}, {} active faults",

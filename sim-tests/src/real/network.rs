@@ -60,7 +60,8 @@ impl Network {
         ip(&format!("address add {}/24 dev {bridge}", self.host()))?;
         ip(&format!("link set {bridge} up"))?;
         for node in self.ids() {
-            let (namespace, port) = (self.namespace(node), self.port(node));
+            let namespace = self.namespace(node);
+            let port = self.port(node);
             ip(&format!("netns add {namespace}"))?;
             ip(&format!("link add {port} type veth peer name eth0 netns {namespace}"))?;
             ip(&format!("link set {port} master {bridge} up"))?;
@@ -87,7 +88,8 @@ impl Network {
 
     /// Makes `from` send its packets for `to` to the given MAC address. This also affects open connections.
     fn set_neighbour(&self, from: NodeId, to: NodeId, mac: &str) -> Result<()> {
-        let (namespace, to) = (self.namespace(from), self.address(to));
+        let namespace = self.namespace(from);
+        let to = self.address(to);
         ip(&format!("-n {namespace} neighbour replace {to} lladdr {mac} nud permanent dev eth0"))
     }
 
@@ -185,7 +187,8 @@ mod tests {
             Ok(network) => network,
             Err(why) => return skip::unsupported(why),
         };
-        let (one, two) = (network.namespace(NodeId(1)), network.namespace(NodeId(2)));
+        let one = network.namespace(NodeId(1));
+        let two = network.namespace(NodeId(2));
         assert!(!neighbours(&one).contains(UNUSED_MAC));
         network.cut(NodeId(1), NodeId(2)).unwrap();
         let cut = format!("{} dev eth0 lladdr {UNUSED_MAC}", network.address(NodeId(2)));

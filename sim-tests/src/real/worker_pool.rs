@@ -223,7 +223,8 @@ mod tests {
     fn steps_are_grouped_by_attempt_and_partial_lines_are_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let recorder = Recorder::since(Instant::now());
-        let (run, now) = (RunId(65536), monotonic() + 1000);
+        let run = RunId(65536);
+        let now = monotonic() + 1000;
         let mut text = String::new();
         for (token, after) in [(1, 0), (1, 100), (2, 200)] {
             let step = LogLine::Step { run, token: Token(token), at: now + after };

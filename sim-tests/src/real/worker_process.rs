@@ -75,7 +75,8 @@ impl WorkerProcess {
             .on_queue(PROCESS_QUEUE, move |job: Job| handle_job(shared.clone(), job))
             .on_error(|error| eprintln!("{error}"))
             .build()?;
-        let (handle, mut terminate) = (worker.handle(), signal(SignalKind::terminate())?);
+        let handle = worker.handle();
+        let mut terminate = signal(SignalKind::terminate())?;
         tokio::spawn(async move {
             terminate.recv().await;
             handle.drain(DRAIN_TIMEOUT);

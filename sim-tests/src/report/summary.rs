@@ -145,7 +145,8 @@ pub enum Judgement {
 
 impl Summary {
     pub fn new(history: &History, verdict: &Verdict, facts: RunDetails) -> Self {
-        let (header, account) = (&history.header, Account::new(history));
+        let header = &history.header;
+        let account = Account::new(history);
         let mut summary = Self {
             held: verdict.holds(),
             version: header.version.clone(),
@@ -193,7 +194,8 @@ impl Summary {
     }
 
     fn count(&mut self, history: &History) {
-        let (mut invoked, mut operator_calls) = (0, 0);
+        let mut invoked = 0;
+        let mut operator_calls = 0;
         for timed in &history.events {
             match &timed.event {
                 Event::Invoke { .. } => invoked += 1,

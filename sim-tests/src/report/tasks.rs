@@ -170,8 +170,9 @@ pub fn table(lines: &[TaskLine]) -> String {
     let late = |ms: Option<i64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     for line in lines {
         let TaskLine { due, fired, arrived, repeated, skipped, missed, failed, cancelled, .. } = line;
-        let (name, fire, arrival) =
-            (sanitize(&line.name, false), late(line.worst_lateness_ms), late(line.worst_arrival_lateness_ms));
+        let name = sanitize(&line.name, false);
+        let fire = late(line.worst_lateness_ms);
+        let arrival = late(line.worst_arrival_lateness_ms);
         let judges: Vec<String> = line.judged_by.iter().map(|judges| format!("{judges:?}").to_lowercase()).collect();
         let judges = if *fired == 0 { "NEVER RAN".to_owned() } else { judges.join(", ") };
         // Writing to a string does not fail.
@@ -195,7 +196,8 @@ impl JobOutcome {
         let outcome = |(run, job): (_, &&Job)| {
             let stops_at = job.stops_at()?.clone();
             let is_reached = account.stopped.contains(stops_at.as_str());
-            let (task, left_done) = (job.task.clone(), left_done.remove(run).unwrap_or_default());
+            let task = job.task.clone();
+            let left_done = left_done.remove(run).unwrap_or_default();
             Some(Self { task, stops_at, is_cancelled: job.fail.is_none(), is_reached, left_done })
         };
         account.jobs.iter().filter_map(outcome).collect()

@@ -44,8 +44,8 @@ fn write(summary: &Summary, out: &mut String) -> std::fmt::Result {
         writeln!(out, "{}", tasks::table(&summary.tasks))?;
     }
     for job in summary.jobs.iter().filter(|job| !job.left_done.is_empty()) {
-        let (verb, left) =
-            (if job.is_cancelled { "a cancel at" } else { "a failure of" }, Vec::from_iter(job.left_done.clone()));
+        let verb = if job.is_cancelled { "a cancel at" } else { "a failure of" };
+        let left = Vec::from_iter(job.left_done.clone());
         writeln!(out, "  left done   after {verb} {}: {}", job.stops_at, left.join(", "))?;
     }
     let late = summary.worst_lateness_ms.map_or_else(String::new, |ms| format!(", the worst {ms} ms late"));

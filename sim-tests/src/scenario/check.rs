@@ -398,7 +398,8 @@ fn check_expectations(scenario: &Scenario) -> Result {
         [(expect.no_missed, "no_missed"), (expect.all_succeed, "all_succeed"), (expect.no_repeats, "no_repeats")]
     {
         if let Some(fault) = endless_outage.filter(|_| is_expected) {
-            let (what, error_at) = (fault.fault.name(), fault.at);
+            let what = fault.fault.name();
+            let error_at = fault.at;
             return Err(ValidationError::new(
                 ["expect", name],
                 format!(

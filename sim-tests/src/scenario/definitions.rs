@@ -56,7 +56,8 @@ impl Definitions {
             if let Resource::Alert(alert) = resource
                 && let Some(notify) = &mut alert.notify
             {
-                (notify.url, notify.headers) = ("http://receiver/".into(), BTreeMap::new());
+                notify.url = "http://receiver/".into();
+                notify.headers = BTreeMap::new();
             }
         }
         for (name, task) in read.tasks {
@@ -71,8 +72,10 @@ impl Definitions {
     /// Reads a crontab into the tasks that `campanile import crontab --exec` would create. A system crontab has a
     /// column of users. Also returns the warnings about its lines.
     pub fn of_crontab(file: &File, time_zone: &str, is_system: bool) -> Result<(Self, Vec<String>), Vec<String>> {
-        let (text, name) = (file.text().map_err(|fault| vec![fault])?, file.path.display());
-        let (mut all, mut faults) = (Self::default(), Vec::new());
+        let text = file.text().map_err(|fault| vec![fault])?;
+        let name = file.path.display();
+        let mut all = Self::default();
+        let mut faults = Vec::new();
         let mut warnings = Vec::new();
         let entries = match is_system {
             true => crontab::parse_system(&text, time_zone, Default::default()),
@@ -127,7 +130,8 @@ impl Definitions {
 
     /// Returns these tasks, and those that they trigger directly or indirectly.
     pub fn with_triggered<'a>(&'a self, names: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
-        let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(names));
+        let mut found = BTreeSet::new();
+        let mut pending = Vec::from_iter(names);
         while let Some(name) = pending.pop() {
             if let Some(spec) = self.tasks.get(name).filter(|_| found.insert(name)) {
                 pending.extend(triggers(spec).iter().map(|trigger| trigger.task));

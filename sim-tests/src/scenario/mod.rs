@@ -267,7 +267,8 @@ impl Scenario {
         scenario.faults.clone_from(&plan.faults);
         scenario.workload.operations.clone_from(&plan.operations);
         scenario.bounds.clone_from(&plan.bounds);
-        (scenario.workload.clients, scenario.workload.operations_per_second) = (0, 0);
+        scenario.workload.clients = 0;
+        scenario.workload.operations_per_second = 0;
         scenario.swarm = None;
         scenario
     }

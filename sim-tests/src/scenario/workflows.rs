@@ -140,7 +140,8 @@ pub(super) fn check(scenario: &Scenario) -> Result<(), ValidationError> {
 
 /// Returns the field and the message of the script's first error.
 fn check_script(scenario: &Scenario, name: &str, script: &Script) -> Result<(), (&'static str, String)> {
-    let (scripts, span) = (&scenario.workload.workflows, scenario.span);
+    let scripts = &scenario.workload.workflows;
+    let span = scenario.span;
     let of = |field: &'static str| move |message: String| (field, message);
     for definition in script.versions() {
         check_task(scenario, name, &script.spec(definition)).map_err(of("definition"))?;

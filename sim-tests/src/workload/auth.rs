@@ -78,7 +78,8 @@ struct TokenUsage {
 
 /// Runs rounds until `stop` is set, then deletes the namespace.
 pub async fn run(mut nodes: VecDeque<String>, stop: Arc<AtomicBool>, mut rng: SmallRng, recorder: Recorder) {
-    let (mut number, mut first) = (0, None);
+    let mut number = 0;
+    let mut first = None;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let name = format!("guest-{number}");
@@ -135,7 +136,8 @@ async fn run_round(
     recorder: &Recorder,
 ) {
     let Round { name, key, reuses_name } = round;
-    let (mut done, mut unknown) = (0, 0);
+    let mut done = 0;
+    let mut unknown = 0;
     for _ in 0..rng.random_range(1..4) {
         match put_queue_at_random_node(nodes, key, NAMESPACE, rng).await {
             AuthOutcome::Done => done += 1,
@@ -150,10 +152,12 @@ async fn run_round(
         if let Ok(client) = connect(&nodes[0], NAMESPACE) {
             let _ = put(client).await;
         }
-        let (sent_at, outcome) = (recorder.now(), put_queue_at_random_node(nodes, key, OTHER_NAMESPACE, rng).await);
+        let sent_at = recorder.now();
+        let outcome = put_queue_at_random_node(nodes, key, OTHER_NAMESPACE, rng).await;
         recorder.record(Event::Access(AuthEvent::UsedOutOfScope { token: name.to_owned(), sent_at, outcome }));
     }
-    let (sent_at, outcome) = (recorder.now(), put_queue_at_random_node(nodes, JWT, OTHER_NAMESPACE, rng).await);
+    let sent_at = recorder.now();
+    let outcome = put_queue_at_random_node(nodes, JWT, OTHER_NAMESPACE, rng).await;
     recorder.record(Event::Access(AuthEvent::UsedOutOfScope { token: "pass".into(), sent_at, outcome }));
     recorder.record(Event::Access(AuthEvent::Permitted {
         outcome: put_queue_at_random_node(nodes, JWT, NAMESPACE, rng).await,
@@ -184,7 +188,8 @@ async fn run_round(
     for round in 0..TRIES_AFTER_REVOKE {
         // Try all nodes at once, because some may not have applied the revocation yet.
         let tries = nodes.iter().map(async |node| {
-            let (sent_at, outcome) = (recorder.now(), put_queue(node, key, NAMESPACE, 1).await);
+            let sent_at = recorder.now();
+            let outcome = put_queue(node, key, NAMESPACE, 1).await;
             recorder.record(Event::Access(AuthEvent::UsedRevoked { token: name.to_owned(), sent_at, outcome }));
         });
         join_all(tries).await;
@@ -204,7 +209,9 @@ async fn check_audit(nodes: &mut VecDeque<String>, stop: &AtomicBool, usage: &To
     let TokenUsage { name, done, unknown } = usage;
     let query = AuditQuery { by: Some(format!("token:{name}")), ..AuditQuery::default() };
     if let Some(written) = count_audit_rows(nodes, stop, query, "put_queue").await {
-        let (token, done, unknown) = (name.clone(), *done, *unknown);
+        let token = name.clone();
+        let done = *done;
+        let unknown = *unknown;
         recorder.record(Event::Access(AuthEvent::Audited { token, done, unknown, written }));
     }
 }
@@ -248,7 +255,8 @@ async fn probe_denied_network(nodes: &mut VecDeque<String>, stop: &AtomicBool, r
     let retry = Retry { max_attempts: 1, ..Retry::default() };
     let spec = TaskSpec { retry, ..TaskSpec::plain(Vec::new(), Target::Http(HttpTarget::new("http://10.0.9.1:1/"))) };
     let sent = call_with_retry(nodes, stop, |client| {
-        let (put, spec) = (put.clone(), spec.clone());
+        let put = put.clone();
+        let spec = spec.clone();
         async move {
             client.put_namespace(NAMESPACE, &put).await?;
             client.put_task(DENIED_WEBHOOK_TASK, &spec, Condition::None).await?;
@@ -365,11 +373,13 @@ async fn probe_namespace_rate_limit(nodes: &mut VecDeque<String>, stop: &AtomicB
         results.into_iter().filter(|is_answered| *is_answered).count() as u32
     });
     let answered = join_all(requests).await;
-    let (took, allowed) = (recorder.now() - began, REQUEST_QUOTA);
+    let took = recorder.now() - began;
+    let allowed = REQUEST_QUOTA;
     if let Some(first) = answered.first() {
         recorder.record(Event::Access(AuthEvent::NodeRateLimit { answered: *first, allowed, took }));
     }
-    let (nodes, answered) = (answered.len() as u32, answered.iter().sum());
+    let nodes = answered.len() as u32;
+    let answered = answered.iter().sum();
     recorder.record(Event::Access(AuthEvent::ClusterRateLimit { answered, allowed, nodes, took }));
 }
 

@@ -32,10 +32,12 @@ const BACKFILL_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs until `stop` is set and the backfills have ended. `start` is the true time at which the history begins.
 pub async fn run(nodes: Vec<String>, start: Timestamp, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
-    let (nodes, generator) = (Nodes::new(nodes, NAMESPACE), Generator::new(rng));
+    let nodes = Nodes::new(nodes, NAMESPACE);
+    let generator = Generator::new(rng);
     let driver = Driver { nodes, generator, start, recorder: recorder.clone(), tasks: BTreeMap::new() };
     if let Err(error) = driver.run(&stop).await {
-        let (what, error) = ("the result of the calendar workload".to_owned(), error.to_string());
+        let what = "the result of the calendar workload".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -93,8 +95,8 @@ impl Driver {
     /// Makes one random change.
     async fn change(&mut self) -> Result<(), Error> {
         let rng = &mut self.generator.rng;
-        let (name, calendar) =
-            (TASKS[rng.random_range(0..TASKS.len())], CALENDARS[rng.random_range(0..CALENDARS.len())]);
+        let name = TASKS[rng.random_range(0..TASKS.len())];
+        let calendar = CALENDARS[rng.random_range(0..CALENDARS.len())];
         let choice = rng.random_range(0..23);
         let Some(task) = self.tasks.get(name).copied() else { return self.put_task(name).await };
         match choice {
@@ -128,7 +130,8 @@ impl Driver {
         let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
         if let Some(written) = unless("never_occurs", self.nodes.call_with_retry(put).await)? {
             let task = self.tasks.entry(name).or_default();
-            (task.id, task.version) = (written.id, written.version);
+            task.id = written.id;
+            task.version = written.version;
         }
         Ok(())
     }
@@ -150,12 +153,15 @@ impl Driver {
     /// Sends a write with `If-Match` to one of the routes that take it. The last three always name a wrong version.
     async fn write_conditionally(&mut self, name: &'static str, task: KnownTask) -> Result<(), Error> {
         const ROUTES: [&str; 6] = ["rollback", "pause", "resume", "resume with skip", "put", "delete"];
-        let (now, sent) = (self.now(), self.recorder.now());
-        let (index, spec) = (self.generator.rng.random_range(0..ROUTES.len()), &self.generator.task(now));
+        let now = self.now();
+        let sent = self.recorder.now();
+        let index = self.generator.rng.random_range(0..ROUTES.len());
+        let spec = &self.generator.task(now);
         let is_right = index < 3 && self.generator.rng.random_bool(0.5);
         let if_version =
             if is_right { task.version } else { Some(task.version - 1).filter(|it| *it > 0).unwrap_or(9999) };
-        let (route, version) = (ROUTES[index], Some(if_version));
+        let route = ROUTES[index];
+        let version = Some(if_version);
         let write = |client: Client| async move {
             match route {
                 "rollback" => client.rollback_task(name, task.version, version).await,
@@ -192,7 +198,8 @@ impl Driver {
         // limit of idempotency keys.
         const EXPECTED: [&str; 3] = ["backfill_running", "invalid_field", "quota_exceeded"];
         let now = self.now();
-        let (request, key) = (&self.generator.backfill(now), &self.recorder.now().to_string());
+        let request = &self.generator.backfill(now);
+        let key = &self.recorder.now().to_string();
         self.record(CalendarEvent::BackfillRequested { task: task.id, request: *request });
         for _ in 0..2 {
             let start = |client: Client| async move { client.start_backfill(name, request, Some(key.as_str())).await };
@@ -223,7 +230,8 @@ impl Driver {
     /// Waits until a task's backfills have ended, and records them. A backfill gives way to a busy schedule, so one that
     /// is slow is cancelled. One that starts nothing is not, but the schedule is paused for it.
     async fn read_backfills(&mut self, name: &str, task: TaskId) -> Result<(), Error> {
-        let (until, mut started_before) = (Instant::now() + BACKFILL_WAIT, None);
+        let until = Instant::now() + BACKFILL_WAIT;
+        let mut started_before = None;
         loop {
             let backfills =
                 self.nodes.call_with_retry(|client| async move { client.list_backfills(name).await }).await?;

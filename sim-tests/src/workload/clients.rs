@@ -94,7 +94,8 @@ impl Clients {
             let Some(from) = token else { return };
             tokio::time::sleep(page.rest.to_std()).await;
             let (next, outcome) = self.request(client, *node, &action.clone().with_page_after(op), Some(from)).await;
-            (op, token) = (next, outcome.next_page_token().map(str::to_owned));
+            op = next;
+            token = outcome.next_page_token().map(str::to_owned);
         }
     }
 
@@ -336,7 +337,8 @@ mod tests {
             event: None,
         };
         let outcome = |items| {
-            let (tally, folded) = (Tally::default(), Tally::default());
+            let tally = Tally::default();
+            let folded = Tally::default();
             let ledger =
                 LedgerView { task_id: TaskId(1), decided_until: None, tally, folded, items, next_page_token: None };
             Outcome::Ledger { ledger: Box::new(ledger) }

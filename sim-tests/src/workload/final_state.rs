@@ -101,7 +101,8 @@ async fn read_runs(client: &Client, task: &str, limit: Option<usize>, events: &m
         let fired = page.items.into_iter().filter(|run| !is_unfired(run));
         events.extend(fired.map(|run| Event::FinalRun { run: Box::new(run) }));
         let Some(token) = page.next_page_token else { return Ok(()) };
-        (query.page_token, query.limit) = (Some(token), grown(query.limit));
+        query.page_token = Some(token);
+        query.limit = grown(query.limit);
     }
 }
 
@@ -120,7 +121,8 @@ async fn read_ledger(client: &Client, task: &str, limit: Option<usize>) -> Resul
         limit = grown(limit);
         let mut ledger = retry_rate_limited(|| client.ledger(task, &query)).await?;
         while let Some(token) = ledger.next_page_token.take() {
-            (query.page_token, query.limit) = (Some(token), grown(query.limit));
+            query.page_token = Some(token);
+            query.limit = grown(query.limit);
             let page = retry_rate_limited(|| client.ledger(task, &query)).await?;
             // Entries added meanwhile are usually on the last pages, whose counts include them.
             let mut items = std::mem::take(&mut ledger.items);

@@ -37,7 +37,8 @@ pub async fn run(nodes: Vec<String>, rng: SmallRng, recorder: Recorder, stop: Ar
     let nodes = Nodes::new(nodes, NAMESPACE);
     let driver = Driver { nodes, rng, recorder: recorder.clone(), fleet: BTreeMap::new(), processes: 0 };
     if let Err(error) = driver.run(&stop).await {
-        let (what, error) = ("the result of the machine workload".to_owned(), error.to_string());
+        let what = "the result of the machine workload".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -94,7 +95,9 @@ impl Driver {
 
     async fn report(&mut self, name: &str, process: u32, signs_off: bool) -> Result<(), Error> {
         let mut report = MachineReport::default();
-        (report.instance, report.queues, report.signs_off) = (process.to_string(), vec![BROADCAST.into()], signs_off);
+        report.instance = process.to_string();
+        report.queues = vec![BROADCAST.into()];
+        report.signs_off = signs_off;
         let report = &report;
         self.nodes.call_with_retry(|client| async move { client.report_machine(name, report).await }).await.map(drop)
     }

@@ -36,7 +36,8 @@ pub type Endpoint = (NodeId, String);
 
 impl Operators {
     pub fn new(recorder: Recorder, peer: fn(NodeId) -> String) -> Self {
-        let (calls, changes) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicU64::new(1)));
+        let calls = Arc::new(AtomicU64::new(1));
+        let changes = Arc::new(AtomicU64::new(1));
         Self { recorder, peer, calls, changes, in_progress: Arc::default() }
     }
 

@@ -211,7 +211,8 @@ mod tests {
     #[test]
     fn every_status_is_generated() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let (mut classes, mut others) = (BTreeSet::new(), 0);
+        let mut classes = BTreeSet::new();
+        let mut others = 0;
         for kind in
             [Behavior::Healthy, Behavior::Flaky, Behavior::Busy, Behavior::Slow, Behavior::Failing, Behavior::Gone]
         {

@@ -47,7 +47,8 @@ fn definitions() -> [(&'static str, TaskSpec); 6] {
     let order = json!({"order": "payload.order"});
     let step = |path: &str, needs: &[&str]| json!({"target": call(path), "with": order, "needs": needs});
     let placed = json!([{"event": {"type": "placed"}}]);
-    let (mut pack, mut charge) = (step("pack", &["wait"]), step("charge", &["wait"]));
+    let mut pack = step("pack", &["wait"]);
+    let mut charge = step("charge", &["wait"]);
     pack["for_each"] = json!({"items": [1, 1]});
     charge["undo"] = json!({"target": call("refund"), "with": order});
     let ships = json!({
@@ -81,13 +82,15 @@ pub fn arrival(path: &str, headers: &HeaderMap, body: &[u8]) -> RestoreEvent {
 }
 
 pub async fn run(mut site: impl Site, mut rng: SmallRng, recorder: &Recorder) -> Result<(), String> {
-    let (orders, failed) = (rng.random_range(3..10), |error: Error| error.to_string());
+    let orders = rng.random_range(3..10);
+    let failed = |error: Error| error.to_string();
     let mut nodes = Nodes::new(vec![site.replace(None)?], DEFAULT_NAMESPACE);
     for (name, spec) in &definitions() {
         let put = |client: Client| async move { client.put_task(name, spec, Condition::None).await };
         nodes.call_with_retry(put).await.map_err(failed)?;
     }
-    let (backup_after, mut backup) = (rng.random_range(0..orders), None);
+    let backup_after = rng.random_range(0..orders);
+    let mut backup = None;
     for order in 0..orders {
         place(&mut nodes, order).await.map_err(failed)?;
         sleep(Duration::from_millis(rng.random_range(0..1500))).await;
@@ -127,7 +130,9 @@ async fn place(nodes: &mut Nodes, order: u32) -> Result<(), Error> {
 }
 
 async fn back_up(client: Client) -> Result<Backup, Error> {
-    let (dump, mut pages, mut cursor) = (client.open_dump().await?, Vec::new(), Some(Vec::new()));
+    let dump = client.open_dump().await?;
+    let mut pages = Vec::new();
+    let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
         let page = client.read_dump(&dump.id, &URL_SAFE_NO_PAD.encode(from)).await?;
         let page: DumpPage = codec::decode(&page).expect("a node reads what it has written");

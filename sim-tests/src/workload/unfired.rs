@@ -11,7 +11,8 @@ pub fn is_unfired(run: &RunView) -> bool {
 pub fn without_unfired_runs(mut ledger: LedgerView) -> LedgerView {
     for entry in ledger.items.iter_mut().filter(|entry| entry.kind == Kind::Missed) {
         if entry.reason != Some(Reason::NotStarted) {
-            (entry.run, entry.run_state) = (None, None);
+            entry.run = None;
+            entry.run_state = None;
         }
     }
     ledger

@@ -178,7 +178,8 @@ pub async fn run(
 
 /// Creates the queues, and then the tasks.
 async fn set_up(nodes: &mut Nodes, locks: Option<&Path>, recorder: &Recorder) {
-    let (lost_after, weak_after) = (Some(Millis::from_secs(2)), Some(Millis::from_secs(1)));
+    let lost_after = Some(Millis::from_secs(2));
+    let weak_after = Some(Millis::from_secs(1));
     // The feature level that accepts these settings also retries callbacks for a day.
     let low_concurrency =
         QueueSettings { concurrency: Some(CONCURRENCY), lost_after, weak_after, ..QueueSettings::default() };
@@ -256,7 +257,8 @@ async fn trigger_batch(
     rng: &mut SmallRng,
     recorder: &Recorder,
 ) -> Option<RunId> {
-    let (bulk_runs, mut last) = (rng.random_range(0..5), None);
+    let bulk_runs = rng.random_range(0..5);
+    let mut last = None;
     for task in std::iter::repeat_n(BULK_TASK, bulk_runs).chain([SINGLE_TASK]) {
         let key = format!("{:016x}", rng.random::<u64>());
         let triggered = retry_while_producing(nodes, window, |client| {
@@ -317,7 +319,8 @@ where
 /// Waits until no run is live, and returns whether that happened in time. On a timeout the runs are recorded as they
 /// are, for the checkers to report.
 async fn wait_until_drained(nodes: &mut Nodes, recorder: &Recorder) -> bool {
-    let (mut idle_polls, mut cancelled_callbacks) = (0, BTreeSet::new());
+    let mut idle_polls = 0;
+    let mut cancelled_callbacks = BTreeSet::new();
     for _ in 0..MAX_POLLS {
         // A failure is retried at the next poll.
         let _ = limited_runs::cancel_callbacks(nodes, &mut cancelled_callbacks, recorder).await;

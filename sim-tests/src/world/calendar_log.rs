@@ -28,7 +28,8 @@ struct LiveRun {
 impl CalendarLog {
     /// Records the changes that a log entry made.
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
-        let (at, mut events) = (applied.entry.time, Vec::new());
+        let at = applied.entry.time;
+        let mut events = Vec::new();
         let rows_by_command = applied.rows.split(|row| matches!(row, Row::Detail(Detail::CommandEnd)));
         for ((command, reply), rows) in applied.entry.commands.iter().zip(applied.replies).zip(rows_by_command) {
             events.extend(self.accepted(at, command.inner(), reply, rows));
@@ -90,12 +91,17 @@ impl CalendarLog {
                     .then(|| CalendarEvent::Armed { task: task.id, next: task.next.map(|next| next.scheduled_at) })
             }
             Row::Lapse(Lapse { task, first, last, count, reason, .. }) if self.tasks.contains_key(task) => {
-                let (task, first, last, count, reason) = (*task, *first, *last, *count, Some(*reason));
+                let task = *task;
+                let first = *first;
+                let last = *last;
+                let count = *count;
+                let reason = Some(*reason);
                 Some(CalendarEvent::Decided { at, task, first, last, count, reason })
             }
             Row::Run(run) if run.id > self.newest_run && self.tasks.contains_key(&run.task) => {
                 self.newest_run = run.id;
-                let (task, first) = (run.task, run.scheduled_at);
+                let task = run.task;
+                let first = run.scheduled_at;
                 let is_paused = self.tasks[&task].status == TaskStatus::Paused;
                 let of_version = self.live.values().filter(|other| other.task == task && other.version == run.version);
                 let beside = of_version.filter(|other| !(is_paused && other.is_buffered)).count();

@@ -471,7 +471,8 @@ impl Cluster {
     fn stop(&mut self, node: NodeId, event: NodeEvent) {
         let Some(host) = self.hosts.get_mut(&node) else { return };
         if host.up {
-            (host.up, host.stopping) = (false, false);
+            host.up = false;
+            host.stopping = false;
             Handle::current().kill(host.machine);
             self.recorder.record(Event::Node { node, what: event });
         }
@@ -505,7 +506,8 @@ impl Cluster {
         if let Some(host) = self.hosts.get_mut(&node)
             && host.up
         {
-            (host.up, host.stopping) = (false, false);
+            host.up = false;
+            host.stopping = false;
             Handle::current().kill(host.machine);
         }
         self.summaries().remove(&node);

@@ -51,8 +51,11 @@ impl DefinitionLog {
             match row {
                 Row::Run(run) if self.tasks.contains_key(&run.task) => self.add_run_changes(run, &mut events),
                 Row::Lapse(lapse) if self.tasks.contains_key(&lapse.task) && lapse.version == 1 => {
-                    let (task, first, last, count, reason) =
-                        (lapse.task, lapse.first, lapse.last, lapse.count, lapse.reason);
+                    let task = lapse.task;
+                    let first = lapse.first;
+                    let last = lapse.last;
+                    let count = lapse.count;
+                    let reason = lapse.reason;
                     events.push(DefinitionEvent::Skipped { task, first, last, count, reason });
                 }
                 Row::Detail(Detail::Stored(family, key, None)) if *family == RUNS.name => {
@@ -66,7 +69,8 @@ impl DefinitionLog {
     }
 
     fn task_change(&mut self, row: &TaskState, applied: &Applied<'_>) -> Option<DefinitionEvent> {
-        let (task, state) = (row.id, (row.version, row.status));
+        let task = row.id;
+        let state = (row.version, row.status);
         if let Some(before) = self.tasks.get_mut(&task) {
             let has_changed = std::mem::replace(before, state) != state && row.status != TaskStatus::Finished;
             return (has_changed && !row.name.is_empty()).then_some(DefinitionEvent::Changed { task });
@@ -82,7 +86,9 @@ impl DefinitionLog {
             _ => None,
         })?;
         self.callbacks.extend(spec.labels.get(CALLBACK_LABEL).and_then(|run| Some((task, run.parse().ok()?))));
-        let (name, namespace, spec) = (row.name.clone(), row.namespace.clone(), (**spec).clone());
+        let name = row.name.clone();
+        let namespace = row.namespace.clone();
+        let spec = (**spec).clone();
         let created =
             CreatedTask { task, name, namespace, owner: owner?, status: row.status, at: row.created_at, spec };
         Some(DefinitionEvent::Created(Box::new(created)))
@@ -94,8 +100,12 @@ impl DefinitionLog {
             if let Some(link) = row.step().filter(|link| row.target_kind() == "publish" && !link.key.is_undo()) {
                 self.stand_ins.note_step(run, step_label(&link.workflow, &link.step));
             }
-            let (occurrence, cause, is_parent) = (row.occurrence(), self.cause(row), row.is_parent());
-            let (version, due_at, retry_of) = (row.version, row.due_at, row.retry_of);
+            let occurrence = row.occurrence();
+            let cause = self.cause(row);
+            let is_parent = row.is_parent();
+            let version = row.version;
+            let due_at = row.due_at;
+            let retry_of = row.retry_of;
             let started = StartedRun { run, occurrence, version, due_at, cause, is_parent, retry_of };
             events.push(DefinitionEvent::Started(Box::new(started)));
         }

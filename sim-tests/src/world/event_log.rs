@@ -33,7 +33,8 @@ pub struct EventLog {
 impl EventLog {
     /// Records the changes that a log entry made.
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
-        let (at, mut commands) = (applied.entry.time, applied.entry.commands.iter().zip(applied.replies));
+        let at = applied.entry.time;
+        let mut commands = applied.entry.commands.iter().zip(applied.replies);
         // Workflow runs advance after the last command.
         for rows in applied.rows.split(|row| matches!(row, Row::Detail(Detail::CommandEnd))) {
             let mut events = Vec::new();
@@ -72,7 +73,9 @@ impl EventLog {
                 else {
                     return Vec::new();
                 };
-                let (task, scheduled_at, id) = (key.task, key.scheduled_at, id_of(&event.event));
+                let task = key.task;
+                let scheduled_at = key.scheduled_at;
+                let id = id_of(&event.event);
                 let decided = InboxEvent::Decided { at, task, id, scheduled_at, reason: Some(reason) };
                 Vec::from_iter(self.tasks.contains_key(&task).then_some(decided))
             }
@@ -94,8 +97,10 @@ impl EventLog {
     }
 
     fn run_changes(&mut self, at: Timestamp, run: &Run) -> Option<Vec<InboxEvent>> {
-        let (name, id) = (&self.tasks.get(&run.task)?.name, id_of(run.event()?));
-        let (scheduled_at, mut events) = (run.scheduled_at, Vec::new());
+        let name = &self.tasks.get(&run.task)?.name;
+        let id = id_of(run.event()?);
+        let scheduled_at = run.scheduled_at;
+        let mut events = Vec::new();
         if self.runs.insert(run.id) {
             events.push(InboxEvent::Decided { at, task: run.task, id: id.clone(), scheduled_at, reason: None });
         }
@@ -106,7 +111,8 @@ impl EventLog {
         } else if has_succeeded && name == RELAY_TASK {
             events.push(InboxEvent::PublishSucceeded { id: run.occurrence().to_string() });
         } else if has_succeeded && name == PING_TASK {
-            let (id, kind) = (OWN_ID.to_owned(), OwnEventType::RunSucceeded.as_str().to_owned());
+            let id = OWN_ID.to_owned();
+            let kind = OwnEventType::RunSucceeded.as_str().to_owned();
             events.push(InboxEvent::Made { at, event: Sample { id, kind, passes: Some(true), ..Sample::default() } });
         }
         Some(events)

@@ -47,7 +47,8 @@ struct Inner {
 
 /// Returns the certificate authorities that a node trusts after `step` steps, and the one that issued its certificate.
 fn authorities(step: u32) -> (Vec<u32>, u32) {
-    let (old, new) = (step / STEPS_PER_ROTATION, step / STEPS_PER_ROTATION + 1);
+    let old = step / STEPS_PER_ROTATION;
+    let new = step / STEPS_PER_ROTATION + 1;
     match step % STEPS_PER_ROTATION {
         0 => (vec![old], old),
         1 => (vec![old, new], old),
@@ -157,7 +158,8 @@ impl Keyring {
             let mut identity = tls_identity(NodeId(99), step);
             let is_foreign = rng.random_bool(0.3);
             if is_foreign {
-                (identity.name, identity.issuer) = (node_name(claimed_id.0), "another cluster".into());
+                identity.name = node_name(claimed_id.0);
+                identity.issuer = "another cluster".into();
             }
             let forged_accepted =
                 is_accepted_as_peer(Tls::new(identity), claimed_id, to, super::peer_address(to)).await;

@@ -36,7 +36,8 @@ pub fn start() {
         let mut last = (SECOND.load(Ordering::Relaxed), cpu_time());
         while !FINISHED.load(Ordering::Relaxed) {
             thread::sleep(POLL_INTERVAL);
-            let (second, cpu_used) = (SECOND.load(Ordering::Relaxed), cpu_time());
+            let second = SECOND.load(Ordering::Relaxed);
+            let cpu_used = cpu_time();
             if second != last.0 {
                 last = (second, cpu_used);
             } else if cpu_used.saturating_sub(last.1) > MAX_CPU_PER_SECOND {

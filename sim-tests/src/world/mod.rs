@@ -220,7 +220,8 @@ impl Simulation {
         let level = generate::first_level(&plan);
         let (mut cluster, exits) =
             Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
-        (cluster.webhook_secret, cluster.has_secrets) = (webhook_secret, has_secrets);
+        cluster.webhook_secret = webhook_secret;
+        cluster.has_secrets = has_secrets;
         cluster.preferred_zone.clone_from(&scenario.preferred_zone);
         let has_zones = scenario.preferred_zone.is_some() || !scenario.zones.is_empty();
         cluster.zones = has_zones.then(|| scenario.zones.clone());
@@ -341,7 +342,9 @@ impl Simulation {
         }
         gauges.record(&recorder);
         // End the history here. The namespace deletion below is not a client operation, so only its result is recorded.
-        let (t, messages, mut events) = (recorder.now(), recorder.take_messages(), recorder.take());
+        let t = recorder.now();
+        let messages = recorder.take_messages();
+        let mut events = recorder.take();
         if converged && namespace != DEFAULT_NAMESPACE {
             let event = match delete_namespace(&nemesis, &reader, namespace).await {
                 Ok(deletion) => Event::NamespaceDeleted(deletion),
@@ -490,8 +493,8 @@ impl ChurnMachine {
             }
             nemesis.wait(RETRY_DELAY).await;
         }
-        let (what, error) =
-            ("the deletion of the churn workload's namespace".to_owned(), "the namespace still exists".to_owned());
+        let what = "the deletion of the churn workload's namespace".to_owned();
+        let error = "the namespace still exists".to_owned();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -545,7 +548,8 @@ async fn finish_workload(name: &str, task: JoinHandle<()>, nemesis: &mut Nemesis
         nemesis.wait(RETRY_DELAY).await;
     }
     task.abort();
-    let (what, error) = (format!("the result of the {name} workload"), "the workload is still running".to_owned());
+    let what = format!("the result of the {name} workload");
+    let error = "the workload is still running".to_owned();
     recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
 }
 

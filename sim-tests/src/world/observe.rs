@@ -82,7 +82,9 @@ impl Gauges {
     /// Records all gauges and counts in the history.
     pub fn record(&self, recorder: &Recorder) {
         for ((node, name), gauge) in &*self.gauges.lock().unwrap_or_else(PoisonError::into_inner) {
-            let (name, peak, limit) = ((*name).to_owned(), gauge.peak, gauge.limit);
+            let name = (*name).to_owned();
+            let peak = gauge.peak;
+            let limit = gauge.limit;
             recorder.record(Event::Bound { node: *node, name, most: peak, limit });
         }
         let commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,7 +106,8 @@ pub fn start(
     watch_panics(recorder.clone(), node_ids.clone());
     watch_messages(recorder.clone(), node_ids.clone());
     let gauges = Gauges::default();
-    let (gauge_sink, gauge_node_ids) = (gauges.clone(), node_ids.clone());
+    let gauge_sink = gauges.clone();
+    let gauge_node_ids = node_ids.clone();
     sim::observe_fill(move |name, used, limit| gauge_sink.observe(gauge_node_ids.current(), name, used, limit));
     watch_leases(recorder.clone(), node_ids.clone());
     let program_recorder = recorder.clone();
@@ -113,14 +116,21 @@ pub fn start(
             ended.map(|ago| program_recorder.now().saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
         program_recorder.record(Event::Work(WorkEvent::NodeExecuted { run, token, ended }));
     });
-    let (mut seen_indexes, mut ignored_tasks, mut stages) = (BTreeSet::new(), BTreeSet::new(), StageTracker::default());
-    let (counters, mut tracker, mut workflow_log) = (gauges.clone(), Tracker::default(), WorkflowLog::default());
-    let (mut calendar_log, mut event_log) = (CalendarLog::default(), EventLog::default());
+    let mut seen_indexes = BTreeSet::new();
+    let mut ignored_tasks = BTreeSet::new();
+    let mut stages = StageTracker::default();
+    let counters = gauges.clone();
+    let mut tracker = Tracker::default();
+    let mut workflow_log = WorkflowLog::default();
+    let mut calendar_log = CalendarLog::default();
+    let mut event_log = EventLog::default();
     sim::observe(move |applied| {
         if node_ids.current() == NodeId::default() {
             return;
         }
-        let (node, index, hash) = (node_ids.current(), applied.index, hash(&applied));
+        let node = node_ids.current();
+        let index = applied.index;
+        let hash = hash(&applied);
         if seen_indexes.insert(index) {
             counters.count_commands(applied.entry);
             record_rows(&recorder, &applied, &mut ignored_tasks);
@@ -168,7 +178,8 @@ fn watch_leases(recorder: Recorder, node_ids: NodeIds) {
         }
         let lasts_us = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
         if grantor == node {
-            let (now, recorded_end) = (recorder.now(), own_lease_ends.entry(node).or_default());
+            let now = recorder.now();
+            let recorded_end = own_lease_ends.entry(node).or_default();
             let until = now.saturating_add(lasts_us);
             let is_new = if lasts_us == 0 {
                 *recorded_end > now

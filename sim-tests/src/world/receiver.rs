@@ -34,7 +34,8 @@ pub async fn serve<F, B>(
             continue;
         }
         let from = NodeId(u64::from(from.ip().octets()[3]));
-        let (receiver, respond) = (receiver.clone(), respond.clone());
+        let receiver = receiver.clone();
+        let respond = respond.clone();
         seam::spawn(async move {
             let service = service_fn(move |request| respond(receiver.clone(), request, from));
             let builder = auto::Builder::new(seam::Executor);

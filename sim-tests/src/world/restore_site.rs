@@ -65,7 +65,9 @@ impl Site for &mut RestoreSite {
     fn replace(&mut self, restored_from: Option<Backup>) -> Result<String, String> {
         self.kill();
         let ip = format!("10.0.1.{}", self.machines.len() + 1);
-        let (api, peer, disk) = (format!("{ip}:7701"), format!("{ip}:7801"), MemDisk::new());
+        let api = format!("{ip}:7701");
+        let peer = format!("{ip}:7801");
+        let disk = MemDisk::new();
         let members = BTreeMap::from([(NODE, peer.clone())]);
         if let Some(backup) = restored_from {
             load(&disk, backup, members.clone()).map_err(|error| error.to_string())?;

@@ -26,7 +26,8 @@ pub struct WorkflowLog {
 impl WorkflowLog {
     /// Records the changes that a log entry made. Requests come first, because steps start after the last command.
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {
-        let (index, mut events) = (applied.index, Vec::new());
+        let index = applied.index;
+        let mut events = Vec::new();
         let commands = applied.entry.commands.iter().zip(applied.replies);
         events.extend(commands.filter_map(|(command, reply)| accepted_request(command.inner(), reply)));
         for row in &applied.rows {
@@ -76,7 +77,8 @@ impl WorkflowLog {
     }
 
     fn run_changes(&mut self, index: u64, row: &Run) -> Vec<WorkflowEvent> {
-        let (run, mut events) = (row.id, Vec::new());
+        let run = row.id;
+        let mut events = Vec::new();
         if row.flow.as_ref().is_none_or(|flow| flow.namespace != NAMESPACE) {
             return events;
         }

@@ -27,13 +27,15 @@ pub struct WorkflowMachine {
 impl WorkflowMachine {
     /// Starts the workload, if the scenario has workflows or the seed generates some.
     pub fn start(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
-        let (scripts, rng) = (scenario.workload.workflows.clone(), generate::workflow_rng(scenario, seed));
+        let scripts = scenario.workload.workflows.clone();
+        let rng = generate::workflow_rng(scenario, seed);
         if scripts.is_empty() && rng.is_none() {
             return None;
         }
         let ip = IP.parse().expect("a valid IP address");
         let machine = Handle::current().create_node().name("workflows").ip(ip).build();
-        let (targets, stop) = (Targets::new(WEBHOOK_ADDRESS, recorder.clone()), Arc::<AtomicBool>::default());
+        let targets = Targets::new(WEBHOOK_ADDRESS, recorder.clone());
+        let stop = Arc::<AtomicBool>::default();
         machine.spawn(serve(targets.clone()));
         let nodes = api_addresses(scenario.nodes).collect();
         Some(Self {

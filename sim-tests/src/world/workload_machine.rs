@@ -28,20 +28,23 @@ pub struct WorkloadMachine {
 impl WorkloadMachine {
     /// Starts the calendar workload, if the seed has it.
     pub fn calendars(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::calendar_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::calendar_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         let run = |stop| calendars::run(nodes, scenario.start, rng, recorder.clone(), stop);
         Some(Self::start("calendar", "10.0.8.5", run))
     }
 
     /// Starts the event workload, if the seed has it.
     pub fn events(scenario: &Scenario, seed: u64, broker: Broker, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::event_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::event_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         Some(Self::start("event", "10.0.8.6", |stop| events::run(nodes, broker, rng, recorder.clone(), stop)))
     }
 
     /// Starts the job workload, if the seed has it. Its payloads fit the level at which the cluster starts.
     pub fn jobs(scenario: &Scenario, seed: u64, level: Level, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::job_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::job_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         let confirm = generate::workers_confirm(scenario, seed);
         let payload_bytes = scenario.world.payload_bytes.min(level.payload_bytes());
         Some(Self::start("job", "10.0.8.7", |stop| {
@@ -51,13 +54,15 @@ impl WorkloadMachine {
 
     /// Starts the machine workload, if the seed has it.
     pub fn machines(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::machine_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::machine_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         Some(Self::start("machine", "10.0.8.10", |stop| machines::run(nodes, rng, recorder.clone(), stop)))
     }
 
     /// Starts the recovery workload, if the seed has it.
     pub fn recovery(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::recovery_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::recovery_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         Some(Self::start("recovery", "10.0.8.8", |stop| {
             recovery::run(
                 Kind::Workflows,
@@ -72,7 +77,8 @@ impl WorkloadMachine {
     }
 
     pub fn functions(scenario: &Scenario, seed: u64, recorder: &Recorder) -> Option<Self> {
-        let (rng, nodes) = (generate::function_rng(scenario, seed)?, api_addresses(scenario.nodes).collect());
+        let rng = generate::function_rng(scenario, seed)?;
+        let nodes = api_addresses(scenario.nodes).collect();
         Some(Self::start("functions", "10.0.8.20", |stop| {
             recovery::run(
                 Kind::Functions,
@@ -95,7 +101,8 @@ impl WorkloadMachine {
 
     /// Starts the restore workload, if the seed has it. Its nodes have the settings of those of `cluster`.
     pub fn restore(scenario: &Scenario, seed: u64, cluster: &Cluster, recorder: &Recorder) -> Option<Self> {
-        let (rng, site) = (generate::restore_rng(scenario, seed)?, RestoreSite::new(cluster.config(NodeId(1))));
+        let rng = generate::restore_rng(scenario, seed)?;
+        let site = RestoreSite::new(cluster.config(NodeId(1)));
         Some(Self::start("restore", "10.0.8.9", |_| site.run(rng, recorder.clone())))
     }
 
@@ -106,7 +113,8 @@ impl WorkloadMachine {
         receiver: Receiver,
         time: Option<FastForward>,
     ) -> Option<Self> {
-        let (nodes, jobs) = (api_addresses(scenario.nodes).collect(), scenario.workload.jobs.clone());
+        let nodes = api_addresses(scenario.nodes).collect();
+        let jobs = scenario.workload.jobs.clone();
         let for_webhooks = stand_ins.clone();
         let respond = move |receiver, request, _| {
             let stand_ins = for_webhooks.clone();

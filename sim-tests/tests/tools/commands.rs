@@ -70,7 +70,8 @@ fn shrink(file: &Path, seed: &str) -> (Scenario, Value) {
 fn sweep_reports_failing_seeds_with_replay_commands() {
     let folder = tempfile::tempdir().unwrap();
     let file = scenario(folder.path(), "fourth");
-    let (file, keep) = (file.to_str().unwrap(), folder.path().join("kept"));
+    let file = file.to_str().unwrap();
+    let keep = folder.path().join("kept");
     let junit = folder.path().join("junit.xml");
     let flags = ["--keep", keep.to_str().unwrap(), "--junit", junit.to_str().unwrap(), "--jobs", "3"];
     let output = sim(&[&["sweep", file, "--seeds", "10", "--json"][..], &flags].concat());
@@ -130,7 +131,8 @@ fn sweep_resumes_where_it_stopped() {
     let folder = tempfile::tempdir().unwrap();
     let file = scenario(folder.path(), "fourth");
     let state = folder.path().join("state.json");
-    let (file, state) = (file.to_str().unwrap(), state.to_str().unwrap());
+    let file = file.to_str().unwrap();
+    let state = state.to_str().unwrap();
     let sweep = ["sweep", file, "--resume", state, "--jobs", "1", "--json"];
     let first = sim(&[&sweep[..], &["--seeds", "20", "--stop-after", "1"]].concat());
     assert_eq!(first.code, Some(1));

@@ -63,7 +63,8 @@ fn sim(arguments: &[&str]) -> (Option<i32>, Value, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_campanile-sim"));
     let output =
         command.args(arguments).arg("--json").env(MARKER_VAR, std::process::id().to_string()).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     (output.status.code(), serde_json::from_str(&stdout).unwrap_or_default(), stderr)
 }
 
@@ -78,7 +79,8 @@ fn real_processes_pass_and_tampered_histories_fail() {
     let binary = campanile_binary().expect("`campanile` is built: run `cargo build`, or set CAMPANILE_BINARY");
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let (scenario, history) = (path("scenario.toml"), path("history.jsonl"));
+    let scenario = path("scenario.toml");
+    let history = path("history.jsonl");
     std::fs::write(&scenario, SCENARIO).unwrap();
     let binary = binary.to_str().unwrap();
     let (code, verdict, stderr) = sim(&["real", &scenario, "--seed", "7", "--binary", binary, "--history", &history]);
@@ -101,10 +103,14 @@ fn real_processes_pass_and_tampered_histories_fail() {
 /// Asserts that another node became the leader during each fault, which shows that the fault took effect.
 fn assert_failover_in_each_fault(history: &str) {
     let text = std::fs::read_to_string(history).unwrap();
-    let (mut active_fault, mut failed_over): (Option<Value>, bool) = (None, false);
+    let mut active_fault: Option<Value> = None;
+    let mut failed_over: bool = false;
     for event in text.lines().skip(1).map(|line| serde_json::from_str::<Value>(line).unwrap()) {
         match event["event"].as_str().unwrap() {
-            "fault_begins" => (active_fault, failed_over) = (Some(event), false),
+            "fault_begins" => {
+                active_fault = Some(event);
+                failed_over = false;
+            }
             "node" if event["what"]["is"] == "leads" => {
                 failed_over |= active_fault.as_ref().is_some_and(|fault| fault["nodes"][0] != event["node"]);
             }

@@ -90,7 +90,8 @@ impl Apply<'_> {
     fn move_shards(&mut self, shards: &[(ShardId, NodeId)], token: Token) {
         let as_listed = planted!(LostNodeGivenShards);
         let up: Vec<NodeId> = self.cached.nodes.values().filter(|node| node.up).map(|node| node.id).collect();
-        let (mut moved, mut adopted) = (false, false);
+        let mut moved = false;
+        let mut adopted = false;
         let mut assign = |entry: &mut ShardOwner, owner: NodeId| {
             moved = true;
             adopted |= entry.owner == NodeId::default();

@@ -160,16 +160,19 @@ impl StateCache {
 /// Returns the reply that a command would get as the next entry after a view. Changes nothing.
 pub fn dry_run(view: &crate::View, command: &campanile_model::Command) -> StoreResult<Reply> {
     let state = (view.read(), view.partition());
-    let (mut cached, mut overlay) = (StateCache::load(state.0, state.1)?, Overlay::new(view.level()));
+    let mut cached = StateCache::load(state.0, state.1)?;
+    let mut overlay = Overlay::new(view.level());
     Apply::new(state, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time()).command(command)
 }
 
 impl PendingBatch {
     fn load(database: Arc<Database>) -> StoreResult<Self> {
-        let (read, partition) = (database.engine(), database.partition);
+        let read = database.engine();
+        let partition = database.partition;
         let cached = StateCache::load(read, partition)?;
         let committed = schema::applied_position(read, partition)?.map(|position| position.index);
-        let (overlay, effects) = (Overlay::new(cached.globals.level), Vec::new());
+        let overlay = Overlay::new(cached.globals.level);
+        let effects = Vec::new();
         Ok(Self {
             recent: RecentRows::new(database.clone()),
             database,
@@ -229,10 +232,12 @@ impl Applier {
     pub fn commit(&mut self, index: u64, applied_meta: &[u8]) -> StoreResult<Effects> {
         let shared = self.shared.clone();
         let batch = self.pending_batch()?;
-        let (applied, committed) = (batch.applied, batch.committed);
+        let applied = batch.applied;
+        let committed = batch.committed;
         assert!(committed.is_none_or(|last| index > last), "commit of {index} comes after {committed:?}");
         assert!(applied.is_none_or(|last| index >= last), "commit of {index}, but {applied:?} is applied");
-        let (globals, partition) = (batch.cached.globals, batch.database.partition);
+        let globals = batch.cached.globals;
+        let partition = batch.database.partition;
         let mut overlay = std::mem::replace(&mut batch.overlay, Overlay::new(globals.level));
         schema::put_applied_position(
             &mut overlay,
@@ -276,7 +281,8 @@ impl Applier {
         let rows = overlay.into_batch();
         batch.recent.update(&rows);
         shared.write(&batch.database, rows, index, globals)?;
-        (batch.applied, batch.committed) = (Some(index), Some(index));
+        batch.applied = Some(index);
+        batch.committed = Some(index);
         Ok(Effects { index, time: globals.time, list: std::mem::take(&mut batch.effects) })
     }
 

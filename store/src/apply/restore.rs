@@ -84,7 +84,8 @@ impl Apply<'_> {
     }
 
     pub fn live_run_ids(&self, after: RunId, max: usize) -> StoreResult<Vec<RunId>> {
-        let (after, read) = (schema::run_key(after), self.read());
+        let after = schema::run_key(after);
+        let read = self.read();
         let rows = read.scan(schema::LIVE, Bound::Excluded(&after), Bound::Unbounded, false).take(max);
         rows.map(|row| schema::parse_run_suffix(schema::LIVE, &row?.0)).collect()
     }

@@ -89,8 +89,10 @@ impl Apply<'_> {
         max_entries: u32,
         kept: KeptFailures,
     ) -> ApplyResult<u32> {
-        let (task_expires, before) = (before.is_none(), before.unwrap_or(Timestamp::from_millis(i64::MAX)));
-        let (mut done, mut dead_letters) = (0, VecDeque::new());
+        let task_expires = before.is_none();
+        let before = before.unwrap_or(Timestamp::from_millis(i64::MAX));
+        let mut done = 0;
+        let mut dead_letters = VecDeque::new();
         let runs: Vec<_> = rows.iter().filter_map(|(_, row)| row.run()).collect();
         let mut stored_runs = schema::finished_runs(self.base, &runs)?.into_iter();
         for (entry_key, row) in rows {
@@ -307,10 +309,8 @@ impl Apply<'_> {
     /// Deletes expired idempotency and dedup keys, and replies with their number. Keys that are still valid stay.
     pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> ApplyResult {
         let before = before.min(self.time);
-        let (lower, upper) = (
-            schema::instant_prefix(self.partition, self.cached.keys_expired_until),
-            schema::instant_prefix(self.partition, before),
-        );
+        let lower = schema::instant_prefix(self.partition, self.cached.keys_expired_until);
+        let upper = schema::instant_prefix(self.partition, before);
         if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
         }

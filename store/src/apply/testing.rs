@@ -60,7 +60,8 @@ pub fn gpu() -> Labels {
 }
 
 pub fn claim_of(name: &str, id: Option<&str>, max: u32) -> Claim {
-    let (lease, about) = (Millis::from_secs(30), AboutWorker::default());
+    let lease = Millis::from_secs(30);
+    let about = AboutWorker::default();
     Claim {
         worker: worker(name),
         id: id.map(str::to_owned),

@@ -46,7 +46,8 @@ impl Chains<'_> {
 
     /// Returns the parts of a fan-out by name, with those of the runs that it retries where it has created none.
     pub fn parts(self, id: RunId) -> StoreResult<BTreeMap<String, EarlierPart>> {
-        let (mut found, mut next) = (BTreeMap::<String, EarlierPart>::new(), Some(id));
+        let mut found = BTreeMap::<String, EarlierPart>::new();
+        let mut next = Some(id);
         for _ in 0..MAX_FAN_OUTS {
             let Some(parent) = next.map(|id| schema::finished_run(self.0, id)).transpose()?.flatten() else { break };
             let (Some((total, _)), Some(counts)) = (parent.shards(), parent.parts()) else { break };
@@ -136,7 +137,8 @@ impl Chains<'_> {
                 )));
             }
         }
-        let (mut above, mut is_cleanup) = (run.for_step(), false);
+        let mut above = run.for_step();
+        let mut is_cleanup = false;
         while let Some((id, key)) = above {
             let objection = |why: &str| Ok(Some(format!("run {} belongs to workflow run {id}, which {why}", run.id)));
             let Some((parent, state)) = lookups::run(self.0, id)?.zip(self.workflow(id)?) else {

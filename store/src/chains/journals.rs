@@ -88,7 +88,8 @@ impl<'a> Chains<'a> {
 
     /// Returns a run and the workflow runs and durable functions above it, nearest first.
     pub fn with_ancestors(self, run: Run) -> StoreResult<Vec<Run>> {
-        let (mut runs, mut next) = (Vec::new(), Some(run));
+        let mut runs = Vec::new();
+        let mut next = Some(run);
         // The deepest function may call the deepest workflow.
         while let Some(run) = next.filter(|_| runs.len() <= 2 * limits::WORKFLOW_DEPTH + 1) {
             next = run.started_by().map(|id| lookups::run(self.0, id)).transpose()?.flatten();

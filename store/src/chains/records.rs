@@ -63,7 +63,9 @@ impl Chains<'_> {
         if let Some(retry) = retry.filter(|retry| retry.state == RunState::Succeeded) {
             output = schema::run_blob(self.0, retry.id, RunBlob::Output)?;
             record.output_bytes = output.as_ref().map_or(0, |output| output.len() as u32);
-            (record.stands, record.run, record.latest) = (true, Some(retry.id), Some(retry.id));
+            record.stands = true;
+            record.run = Some(retry.id);
+            record.latest = Some(retry.id);
             work.since = Some(NEXT_RUN);
         }
         let mut history = StepHistory { is_settled: false, undoes_first: false, is_resent: false, ..row.history };
@@ -120,13 +122,15 @@ impl Chains<'_> {
     }
 
     fn add_run(self, run: &Run, found: &mut Latest) -> StoreResult<()> {
-        let (input, work) = (lookups::own_payload(self.0, run)?, &mut found.work);
+        let input = lookups::own_payload(self.0, run)?;
+        let work = &mut found.work;
         work.state = match run.work_state() {
             _ if !run.state.is_finished() => WorkState::InDoubt,
             WorkState::NotMade if run.is_workflow() => work.state,
             state => state,
         };
-        (work.id, work.input) = ((!run.is_workflow()).then(|| run.work_id()), Some(EventKey::of(input.as_ref())));
+        work.id = (!run.is_workflow()).then(|| run.work_id());
+        work.input = Some(EventKey::of(input.as_ref()));
         found.sent = input.filter(|_| work.is_in_doubt());
         Ok(())
     }
@@ -154,7 +158,8 @@ impl Chains<'_> {
         if !record.stands {
             work.state = if self.doubts(&child)? > 0 { WorkState::InDoubt } else { WorkState::NotMade };
         }
-        (found.child, found.sent) = (Some(Box::new(child)), None);
+        found.child = Some(Box::new(child));
+        found.sent = None;
         Ok(())
     }
 
@@ -219,7 +224,8 @@ impl Chains<'_> {
     /// Counts the pieces in doubt among a step, its items, their undos and their child workflows.
     pub(crate) fn doubts_of(self, run: &WorkflowRun, number: u32) -> StoreResult<u32> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
-        let (mut count, mut undos) = (0, 0);
+        let mut count = 0;
+        let mut undos = 0;
         for (_, Recorded { row, child, .. }) in self.records(run, step.numbered(number))? {
             count += child.map_or(Ok(row.work.is_in_doubt().into()), |child| self.doubts(&child))?;
             undos += u32::from(row.history.undo.is_in_doubt());

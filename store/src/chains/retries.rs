@@ -34,7 +34,8 @@ impl Chains<'_> {
         from: &[String],
         keep: &[String],
     ) -> StoreResult<Result<(StepSet, RetryOptions), Rejection>> {
-        let (mut repeated, mut options) = (StepSet::default(), RetryOptions::default());
+        let mut repeated = StepSet::default();
+        let mut options = RetryOptions::default();
         for (name, is_kept) in from.iter().map(|name| (name, false)).chain(keep.iter().map(|name| (name, true))) {
             let invalid =
                 |problem| Rejection::new(Code::InvalidField, format!("step {name:?} {problem}")).with_field("keep");
@@ -228,7 +229,8 @@ impl Chains<'_> {
 
     /// Lists the steps whose records another version has no place for, each with whether it has work in doubt.
     pub fn dropped_steps(self, run: &WorkflowRun, version: u32) -> StoreResult<Vec<(String, bool)>> {
-        let (graph, mut dropped) = ((run.context.task, version), Vec::new());
+        let graph = (run.context.task, version);
+        let mut dropped = Vec::new();
         for number in (0..run.graph.steps).take_while(|_| graph != run.version()) {
             let old = schema::compiled_step(self.0, run.version(), number)?;
             let new =
@@ -275,8 +277,11 @@ impl Chains<'_> {
         if let Some(chain) = &mut run.chain {
             chain.seals |= retried.has_succeeded_steps && is_changed && repeats_nothing;
         }
-        let (own, earlier) = (&mut run.recovery, &retried.recovery);
-        (own.first, own.late, own.is_dependent) = (Some(first), own.late.or(earlier.late), earlier.is_dependent);
+        let own = &mut run.recovery;
+        let earlier = &retried.recovery;
+        own.first = Some(first);
+        own.late = own.late.or(earlier.late);
+        own.is_dependent = earlier.is_dependent;
         own.newest_before = own.newest_before.max(earlier.newest_before).max(is_changed.then_some(run.id));
         own.was_rejected =
             retried.outcome != Some(RunState::Succeeded) && (earlier.was_rejected || !retried.rejection.is_empty());
@@ -297,13 +302,15 @@ fn webhook_host(spec: &TaskSpec) -> Option<&str> {
 impl Recorded {
     /// Makes the record one of the retry `run`. Returns the run whose payload the work had, if that was another.
     fn take_over(&mut self, run: &WorkflowRun) -> Option<RunId> {
-        let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
+        let chain = run.chain.unwrap_or_default();
+        let row = &mut self.row;
         if run.recovery.options.is_fork && !row.stands() && row.record.latest.is_none() {
             (row.work, self.sent) = Default::default();
         }
         if chain.seals {
             row.record.is_sealed |= row.stands() || self.child.is_some();
-            (row.history.undo, self.undo_sent) = (WorkRecord::default(), None);
+            row.history.undo = WorkRecord::default();
+            self.undo_sent = None;
         }
         let made_by = row.record.made_by.or(run.retry.as_ref().filter(|_| chain.has_new_payload).map(|it| it.run));
         row.record.made_by = made_by.filter(|_| row.stands() || row.work.is_in_doubt());
@@ -324,7 +331,8 @@ impl Recorded {
     /// Makes the record that of a step of the retry `run`, and decides what must happen before any step starts. `input`
     /// is [`InputChange::Changed`] if the step may get another input for the same payload.
     pub fn carry_into(&mut self, run: &WorkflowRun, step: NumberedStep<'_>, input: InputChange) -> Plan {
-        let (chain, row) = (run.chain.unwrap_or_default(), &mut self.row);
+        let chain = run.chain.unwrap_or_default();
+        let row = &mut self.row;
         let is_accepted = run.recovery.options.keep.contains(step.number);
         if is_accepted && row.work.state == WorkState::Undone && row.history.event.is_some() {
             row.take_result_back();

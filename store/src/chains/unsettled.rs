@@ -37,8 +37,12 @@ impl Chains<'_> {
             let step = schema::compiled_step(self.0, run.version(), number)?;
             let piece = |item, undo, work: WorkRecord| {
                 let mut piece = UnsettledWork::default();
-                (piece.run, piece.step, piece.item, piece.undo) = (run.id, step.name.clone(), item, undo);
-                (piece.in_doubt, piece.work_id) = (work.is_in_doubt(), work.id);
+                piece.run = run.id;
+                piece.step = step.name.clone();
+                piece.item = item;
+                piece.undo = undo;
+                piece.in_doubt = work.is_in_doubt();
+                piece.work_id = work.id;
                 piece
             };
             let mut undo_of_all = None;
@@ -46,7 +50,8 @@ impl Chains<'_> {
                 if found.len() >= max {
                     return Ok(());
                 }
-                let (is_owed, has_undo) = (is_owed && row.record.is_own(), row.stands() && step.undo.is_some());
+                let is_owed = is_owed && row.record.is_own();
+                let has_undo = row.stands() && step.undo.is_some();
                 match child {
                     Some(child) => self.add_unsettled(&child, is_owed && !has_undo, max, found)?,
                     None => found.extend(row.work.is_in_doubt().then(|| piece(row.history.item, false, row.work))),

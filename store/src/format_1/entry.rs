@@ -81,7 +81,8 @@ fn command(old: OldCommand, time: Timestamp) -> Command {
                 spread,
                 ..PreparedPut::default()
             });
-            let (spec, begins) = (*spec, TaskStatus::Active);
+            let spec = *spec;
+            let begins = TaskStatus::Active;
             let put = PutTask { task, spec, mode, begins, idempotency, prepared, author: None, rollback_of: None };
             Command::PutTask(Box::new(put))
         }

@@ -52,7 +52,8 @@ fn row_of(fields: &impl Encode) -> Vec<u8> {
 /// Adds `since` and `last_ended`.
 fn task(body: &[u8]) -> Result<Vec<u8>, CodecError> {
     let (head, middle, tail): (TaskHead, TaskMiddle, TaskTail) = codec::decode_body("task of format 1", body)?;
-    let (created_at, version_at) = (head.5, head.6);
+    let created_at = head.5;
+    let version_at = head.6;
     let task: TaskState = codec::decode(&row_of(&(head, version_at, middle, created_at, tail)))?;
     Ok(codec::encode(&task, Level::FIRST))
 }

@@ -53,7 +53,8 @@ pub fn audit_index_key(bucket: u64, row_key: &[u8]) -> Vec<u8> {
 
 /// Returns the key of the audit row that an index entry points to.
 pub fn audit_key_from_index(key: &[u8]) -> Option<Vec<u8>> {
-    let (partition, suffix) = (Partition(*key.first()?), key.get(10..)?);
+    let partition = Partition(*key.first()?);
+    let suffix = key.get(10..)?;
     Some([&subspace_prefix(partition, Subspace::Audit)[..], suffix].concat())
 }
 

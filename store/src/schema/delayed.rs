@@ -107,7 +107,8 @@ pub(crate) fn delay_timers(
     partition: Partition,
     from: Timestamp,
 ) -> impl Iterator<Item = StoreResult<DelayTimer>> {
-    let (lower, upper) = (timer_prefix(partition, from), [partition.0, TIMER + 1]);
+    let lower = timer_prefix(partition, from);
+    let upper = [partition.0, TIMER + 1];
     read.scan(DELAYED, Bound::Included(&lower), Bound::Excluded(&upper), false).map(|row| {
         let (key, _) = row?;
         let (&[at, task, job], []) = key[2..].as_chunks() else { return Err(bad_key(DELAYED, &key)) };

@@ -50,7 +50,9 @@ impl InboxKey<'_> {
         reverse: bool,
     ) -> impl Iterator<Item = StoreResult<(u64, Vec<u8>)>> + use<'r> {
         let [start, end] = [numbers.start, numbers.end].map(|number| self.key(kind, &[prefix, &number.to_be_bytes()]));
-        let (lower, upper, at) = (Bound::Included(&start[..]), Bound::Excluded(&end[..]), start.len() - 8);
+        let lower = Bound::Included(&start[..]);
+        let upper = Bound::Excluded(&end[..]);
+        let at = start.len() - 8;
         let rows: Rows<'r> = if is_empty_range(lower, upper) {
             Box::new(std::iter::empty())
         } else {
@@ -149,7 +151,8 @@ pub(crate) fn hook_ids(
     from: Timestamp,
     max: usize,
 ) -> StoreResult<Vec<(Timestamp, u128)>> {
-    let (lower, upper) = (inbox.key(HOOK_ID, &[&encode_instant(from)]), inbox.key(HOOK_ID + 1, &[]));
+    let lower = inbox.key(HOOK_ID, &[&encode_instant(from)]);
+    let upper = inbox.key(HOOK_ID + 1, &[]);
     let rows = read.scan(EVENTS, Bound::Included(&lower), Bound::Excluded(&upper), false).take(max).map(|row| {
         let (key, _) = row?;
         let parts = key[upper.len()..].split_first_chunk().and_then(|(at, rest)| Some((at, rest.first_chunk()?)));

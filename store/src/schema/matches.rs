@@ -50,11 +50,13 @@ impl Matches<'_> {
         read: &'r dyn Read,
         from: MatchId,
     ) -> impl Iterator<Item = StoreResult<(MatchId, Vec<u8>)>> + use<'r> {
-        let (lower, upper) = (self.key(from), self.0.key(self.kind() + 1, &[]));
+        let lower = self.key(from);
+        let upper = self.0.key(self.kind() + 1, &[]);
         read.scan(EVENTS, Bound::Included(&lower), Bound::Excluded(&upper), false).map(move |row| {
             let (key, value) = row?;
             let ([at, task, event], []) = key[upper.len()..].as_chunks() else { return Err(bad_key(EVENTS, &key)) };
-            let (task, event) = (TaskId(u64::from_be_bytes(*task)), u64::from_be_bytes(*event));
+            let task = TaskId(u64::from_be_bytes(*task));
+            let event = u64::from_be_bytes(*event);
             Ok((MatchId { at: decode_instant(*at), task, event }, value))
         })
     }

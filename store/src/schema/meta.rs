@@ -57,7 +57,8 @@ pub(crate) struct Globals {
 
 impl Default for Globals {
     fn default() -> Self {
-        let (time, counts) = (Timestamp::MIN, Counts::default());
+        let time = Timestamp::MIN;
+        let counts = Counts::default();
         Self { time, timers_trimmed_until: Timestamp::MIN, counts, restored: Default::default(), level: Level::FIRST }
     }
 }

@@ -138,11 +138,13 @@ pub(crate) fn visit_first_rows(
     mut visit: impl FnMut(KeyValue) -> StoreResult<()>,
 ) -> StoreResult<()> {
     let mut rows = scan_names(read, &subspace);
-    let (mut group, mut count) = (Vec::new(), 0);
+    let mut group = Vec::new();
+    let mut count = 0;
     while let Some((key, value)) = rows.next().transpose()? {
         let own_group = &key[..key.len().saturating_sub(size_of::<RunId>())];
         if group != own_group {
-            (group, count) = (own_group.to_vec(), 0);
+            group = own_group.to_vec();
+            count = 0;
         }
         count += 1;
         if count <= max {

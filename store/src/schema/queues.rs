@@ -77,7 +77,8 @@ pub fn parse_queue_entry_key(key: &[u8]) -> Option<(Vec<u8>, QueuePosition)> {
         [1, priority, a, b, c, d] => (priority, [a, b], [c, d]),
         _ => return None,
     };
-    let (bucket, labels) = (FairnessBucket(u16::from_be_bytes(bucket)), u16::from_be_bytes(labels));
+    let bucket = FairnessBucket(u16::from_be_bytes(bucket));
+    let labels = u16::from_be_bytes(labels);
     let rank = Rank::new((127 - i16::from(priority)) as i8, bucket, labels);
     let queue_key = queue_key.get(1).map(|_| with_subspace(queue_key, Subspace::Queue, 0))?;
     Some((queue_key, QueuePosition { rank, run: RunId(u64::from_be_bytes(*run)) }))

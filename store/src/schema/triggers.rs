@@ -108,7 +108,8 @@ pub(crate) fn candidates(
     for pattern in &index.patterns {
         let prefix = inbox.key(ROW, &[pattern.as_bytes(), &[0]]);
         let after = after.map(|after| [&prefix[..], &encode_candidate(after), &[255; 8]].concat());
-        let (mut last, mut count) = (None, 0);
+        let mut last = None;
+        let mut count = 0;
         for row in scan_prefix(read, TRIGGERS, &prefix, after.as_deref()) {
             let (key, value) = row?;
             let candidate = parse_candidate(&key).ok_or_else(|| bad_key(TRIGGERS, &key))?;
@@ -141,7 +142,8 @@ pub(crate) fn retired(
     from: u64,
     max: usize,
 ) -> StoreResult<Vec<(u64, IndexKey)>> {
-    let (lower, upper) = (inbox.key(RETIRED, &[&from.to_be_bytes()]), inbox.key(RETIRED + 1, &[]));
+    let lower = inbox.key(RETIRED, &[&from.to_be_bytes()]);
+    let upper = inbox.key(RETIRED + 1, &[]);
     let rows = read.scan(TRIGGERS, Bound::Included(&lower), Bound::Excluded(&upper), false).take(max).map(|row| {
         let (key, value) = row?;
         let until = key[upper.len()..].first_chunk().ok_or_else(|| bad_key(TRIGGERS, &key))?;

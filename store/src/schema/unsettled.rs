@@ -34,7 +34,8 @@ pub(crate) fn next_unsettled(
     (partition, namespace): (Partition, &str),
     from: TaskId,
 ) -> StoreResult<Option<(TaskId, RunId)>> {
-    let (prefix, after) = (kind_key(partition, 0, namespace, &[]), key(partition, namespace, from, RunId(0)));
+    let prefix = kind_key(partition, 0, namespace, &[]);
+    let after = key(partition, namespace, from, RunId(0));
     let Some((key, _)) = scan_prefix(read, UNSETTLED, &prefix, Some(&after)).next().transpose()? else {
         return Ok(None);
     };

@@ -21,7 +21,8 @@ impl View {
         let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
         let start = schema::with_subspace(&queue, Subspace::QueueEntry, 1);
         // A byte of 0 or 1 ends the queue's name.
-        let (mut end, mut oldest) = ([&start[..], &[2]].concat(), None::<Timestamp>);
+        let mut end = [&start[..], &[2]].concat();
+        let mut oldest = None::<Timestamp>;
         let entry_between = |start: &[u8], end: &[u8], is_last| {
             let row = self.read().scan(schema::NAMES, Bound::Included(start), Bound::Excluded(end), is_last).next();
             row.map(|row| schema::decode_queue_entry(row?)).transpose()

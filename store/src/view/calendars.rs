@@ -33,7 +33,8 @@ impl View {
         max: usize,
     ) -> StoreResult<Page<(String, CalendarRow)>> {
         let after = String::from_utf8_lossy(after.unwrap_or_default());
-        let (mut page, mut bytes) = (Page { items: Vec::new(), next: None }, 0);
+        let mut page = Page { items: Vec::new(), next: None };
+        let mut bytes = 0;
         for row in schema::calendars_after(self.read(), self.calendar_key(namespace, &after)) {
             if page.items.len() == max || bytes >= limits::PAGE_BYTES {
                 page.next = page.items.last().map(|(name, _): &(String, _)| name.clone().into_bytes());

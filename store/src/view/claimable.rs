@@ -28,7 +28,8 @@ impl View {
         now: Timestamp,
     ) -> StoreResult<Option<Claimable>> {
         let Some(row) = self.queue_for_claim(namespace, queue)? else { return Ok(None) };
-        let (waiting, allowed) = (labels.map_or(row.waiting, |labels| row.waiting_for(labels)), row.allows(now));
+        let waiting = labels.map_or(row.waiting, |labels| row.waiting_for(labels));
+        let allowed = row.allows(now);
         if self.is_held() {
             return Ok(Some(Claimable { runs: 0, opens_in: (waiting > 0).then_some(HOLD_POLL) }));
         }

@@ -74,7 +74,9 @@ pub struct LedgerRecord {
 impl LedgerRecord {
     fn new(entry: LedgerKey, row: LedgerRow) -> Self {
         let LedgerKey { scheduled_at, origin, .. } = entry;
-        let (last, count, kind) = (scheduled_at, 1, Kind::Fired);
+        let last = scheduled_at;
+        let count = 1;
+        let kind = Kind::Fired;
         let one =
             Self { scheduled_at, last, origin, count, kind, reason: None, version: None, run: None, unfired: None };
         let lapsed = |reason: Reason, version| Self {
@@ -96,7 +98,8 @@ impl View {
     /// Lists a task's retained runs, live and finished, newest first.
     pub fn runs_of(&self, id: TaskId, query: &RunQuery) -> StoreResult<Page<Run>> {
         let mut paging = PageBuilder::new(query.max);
-        let (start, end) = (schema::task_key(id), schema::prefix_end(&schema::task_key(id)));
+        let start = schema::task_key(id);
+        let end = schema::prefix_end(&schema::task_key(id));
         let after = query.after.as_deref();
         if after.is_some_and(|after| !after.starts_with(&start)) {
             return Ok(paging.page);
@@ -123,7 +126,8 @@ impl View {
         if self.task(id)?.is_none_or(|task| task.status == campanile_model::TaskStatus::Deleted) {
             return Ok(paging.page);
         }
-        let (start, end) = (schema::task_key(id), schema::prefix_end(&schema::task_key(id)));
+        let start = schema::task_key(id);
+        let end = schema::prefix_end(&schema::task_key(id));
         let lower = match query.after.as_deref() {
             Some(after) if after.starts_with(&start) => Bound::Excluded(after),
             _ => Bound::Included(start.as_slice()),
@@ -210,7 +214,8 @@ impl View {
     /// entry before `from` if that is a range, otherwise `from` itself. Ranges do not overlap, so no earlier one can
     /// reach `from`, and manual triggers are single points.
     fn ledger_scan_start(&self, id: TaskId, from: Timestamp) -> StoreResult<Vec<u8>> {
-        let (start, end) = (schema::task_key(id), schema::ledger_prefix(id, from));
+        let start = schema::task_key(id);
+        let end = schema::ledger_prefix(id, from);
         let rows = self.read().scan(schema::LEDGER, Bound::Included(&start), Bound::Excluded(&end), true);
         for row in rows.take(knob!(ScanRows, limits::SCAN_ROWS)) {
             let (entry, row) = schema::decode_ledger_row(row?)?;

@@ -385,7 +385,9 @@ impl View {
     fn check_audit(&self, violations: &mut Violations) -> StoreResult<()> {
         let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
         let index: BTreeSet<Vec<u8>> = scan(Subspace::AuditIndex).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
-        let (mut rows, mut indexed, mut expected) = (0, 0, BTreeMap::<u64, u64>::new());
+        let mut rows = 0;
+        let mut indexed = 0;
+        let mut expected = BTreeMap::<u64, u64>::new();
         for row in scan(Subspace::Audit) {
             let (key, row) = row?;
             rows += 1;

@@ -210,7 +210,8 @@ impl View {
             let mut names = self.read().scan(schema::NAMES, lower, upper, false);
             loop {
                 // A search compares names first, which is much cheaper than reading their tasks.
-                let (mut rows, mut stopped_at) = (Vec::new(), None);
+                let mut rows = Vec::new();
+                let mut stopped_at = None;
                 for row in names.by_ref() {
                     let (key, value) = row?;
                     let is_match = match &query.name_part {
@@ -357,7 +358,8 @@ impl View {
         if let Some(task) = query.task {
             return self.dead_letters_of(task, &queue, query);
         }
-        let (mut builder, prefix) = (PageBuilder::new(query.max), schema::dead_letter_prefix(&queue));
+        let mut builder = PageBuilder::new(query.max);
+        let prefix = schema::dead_letter_prefix(&queue);
         let end = schema::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),

@@ -8,7 +8,8 @@ use crate::view::{LedgerQuery, RunQuery};
 
 /// Fetches all pages of size `max` and concatenates their items.
 fn pages<T>(max: usize, page: impl Fn(Option<Vec<u8>>, usize) -> Page<T>) -> Vec<T> {
-    let (mut items, mut after) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut after = None;
     loop {
         let page = page(after, max);
         assert!(page.items.len() <= max);
@@ -31,7 +32,8 @@ fn tasks_are_listed_by_name_then_by_id_in_pages_of_any_size() {
     for name in ["pear", "apple/2", "apple/1", "fig"] {
         m.create(name, recurring(), next(60));
     }
-    let (x, y) = (m.create("", manual_task(), None), m.create("", one_shot(90), next(90)));
+    let x = m.create("", manual_task(), None);
+    let y = m.create("", one_shot(90), next(90));
     m.delete("fig", false);
     let all = ["apple/1", "apple/2", "pear", &x.to_string(), &y.to_string()];
     for max in 1..7 {
@@ -184,13 +186,15 @@ fn a_tasks_dead_letters_are_found_among_many_others() {
         }
     });
     m.run(Command::Outcomes { lines: failed.collect() });
-    let (few, once) = (m.create("few", manual_task(), None), m.create("once", one_shot(60), next(60)));
+    let few = m.create("few", manual_task(), None);
+    let once = m.create("once", one_shot(60), next(60));
     let runs = [m.trigger("few"), m.trigger("few"), m.trigger("few"), m.fire(once, None).unwrap()];
     for (nth, run) in runs.into_iter().enumerate() {
         m.outcome(run, if nth == 1 { Outcome::Succeeded } else { Outcome::Failed });
     }
     let found = |task, max| -> Vec<RunId> {
-        let (namespace, queue) = ("default".to_owned(), HTTP_QUEUE.to_owned());
+        let namespace = "default".to_owned();
+        let queue = HTTP_QUEUE.to_owned();
         let query = DeadLetterQuery { namespace, queue, task: Some(task), after: None, max };
         let list = |after, max| m.view().dead_letters(&DeadLetterQuery { after, max, ..query.clone() }).unwrap();
         pages(max, list).iter().map(|run| run.id).collect()

@@ -86,7 +86,8 @@ impl View {
         max: usize,
     ) -> StoreResult<LedgerExcess> {
         let mut found = LedgerExcess { next: from, again: from, ..LedgerExcess::default() };
-        let (counts, kept) = (self.task_counts(task)?, u64::from(task.retention.runs));
+        let counts = self.task_counts(task)?;
+        let kept = u64::from(task.retention.runs);
         let limit = u64::from(knob!(LedgerEntries, limits::LEDGER_LINES));
         // What lies behind the cursor and may no longer be counted must not push out newer entries.
         let exempt = counts.live + counts.failed.max(from.failed) + from.others;

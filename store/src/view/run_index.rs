@@ -161,7 +161,8 @@ impl View {
         if let Some(label) = filter.run_labels.first() {
             return Ok(vec![Box::new(self.labelled(filter, label, RunId(0)..cursor.live_before, true).map(candidate))]);
         }
-        let (place, since) = ((self.partition(), filter.namespace.as_str()), filter.since.unwrap_or(Timestamp::MIN));
+        let place = (self.partition(), filter.namespace.as_str());
+        let since = filter.since.unwrap_or(Timestamp::MIN);
         let only_delayed = filter.delayed == Some(true);
         let finished =
             RunState::FINISHED.into_iter().filter(|state| selects(filter, *state) && !only_delayed).map(|state| {

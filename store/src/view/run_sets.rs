@@ -117,7 +117,8 @@ impl View {
     }
 
     fn id_sources(&self, scope: RunScope<'_>, ids: Range<RunId>, newest_first: bool) -> StoreResult<Vec<Ids<'_>>> {
-        let (read, partition) = (self.read(), self.partition());
+        let read = self.read();
+        let partition = self.partition();
         if !self.has_sets()? {
             let scan =
                 |family| Box::new(lookups::run_ids(read, partition, family, ids.clone(), newest_first)) as Ids<'_>;
@@ -164,7 +165,8 @@ impl View {
 
     /// Returns an id, at most `end`, from which on all live runs were created at `until` or later.
     pub(super) fn end_of_runs_before(&self, until: Timestamp, end: RunId) -> StoreResult<RunId> {
-        let (mut low, mut high) = (self.inner.live_floor, end.min(self.next_run_id()));
+        let mut low = self.inner.live_floor;
+        let mut high = end.min(self.next_run_id());
         while low < high {
             let middle = RunId(low.0.midpoint(high.0));
             let first = lookups::run_ids(self.read(), self.partition(), schema::LIVE, middle..high, false).next();

@@ -18,7 +18,8 @@ impl View {
     /// Reads `bytes` bytes of rows plus one more row, and returns where to continue. Returns `None` once all rows have
     /// been read.
     pub fn scrub(&self, from: ScrubCursor, bytes: usize) -> StoreResult<Option<ScrubCursor>> {
-        let (mut after, mut budget) = (from.after, bytes);
+        let mut after = from.after;
+        let mut budget = bytes;
         for (index, family) in schema::FAMILIES.into_iter().enumerate().skip(from.family) {
             let last = after.take();
             let lower = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -48,9 +49,11 @@ mod tests {
         let view = m.view();
         let rows = |family| view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false).count();
         let all: usize = schema::FAMILIES.into_iter().map(rows).sum();
-        let (mut cursor, mut read) = (ScrubCursor::default(), 0);
+        let mut cursor = ScrubCursor::default();
+        let mut read = 0;
         while let Some(next_cursor) = view.scrub(cursor, 0).unwrap() {
-            (cursor, read) = (next_cursor, read + 1);
+            cursor = next_cursor;
+            read = read + 1;
         }
         assert_eq!(read, all);
         assert_eq!(view.scrub(ScrubCursor::default(), usize::MAX).unwrap(), None);

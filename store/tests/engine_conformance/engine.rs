@@ -85,7 +85,8 @@ fn many_rows_are_read_in_any_order(fixture: Fixture) {
 fn neighbouring_rows_are_read_like_any_others(fixture: Fixture) {
     let engine = open(&fixture.disk, "db", Purpose::State);
     let key = |id: u64, version: u8| [&id.to_be_bytes()[..], &[version]].concat();
-    let (mut rows, mut deletions) = (Batch::default(), Batch::default());
+    let mut rows = Batch::default();
+    let mut deletions = Batch::default();
     for id in (0..600).filter(|id| id % 7 != 0) {
         (0..3).for_each(|version| rows.put(A, key(id, version), vec![id as u8, version]));
         if id % 5 == 0 {
@@ -113,7 +114,8 @@ fn scans_respect_their_bounds(fixture: Fixture) {
     }
     engine.write(put(B, "bb", "other family")).unwrap();
     let keys = |lower: Bound<&str>, upper: Bound<&str>| -> Vec<String> {
-        let (lower, upper) = (lower.map(str::as_bytes), upper.map(str::as_bytes));
+        let lower = lower.map(str::as_bytes);
+        let upper = upper.map(str::as_bytes);
         let scan = |reader: &dyn Read, reverse| -> Vec<String> {
             let rows = reader.scan(A, lower, upper, reverse);
             rows.map(|row| String::from_utf8(row.unwrap().0).unwrap()).collect()

@@ -122,7 +122,8 @@ fn check(fixture: &Fixture, purpose: Purpose, steps: &[Step]) {
                 engine = open(&fixture.disk, "db", purpose);
             }
             Step::Scan { lower, upper, reverse } => {
-                let (low, high) = (lower.as_ref().map(Vec::as_slice), upper.as_ref().map(Vec::as_slice));
+                let low = lower.as_ref().map(Vec::as_slice);
+                let high = upper.as_ref().map(Vec::as_slice);
                 let found: Vec<_> = engine.scan(A, low, high, *reverse).map(|row| row.unwrap()).collect();
                 assert_eq!(found, scan_model(&model, lower, upper, *reverse));
             }

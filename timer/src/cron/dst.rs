@@ -89,7 +89,9 @@ pub(super) fn next_after(pattern: &Pattern, zone: &TimeZone, dst: Dst, after: Ti
             // No later local time matches, but the second pass of a fold that contains `from` still may.
             let change =
                 next_change(zone, since, offset).filter(|fold| rules.both_passes && fold.local_after < from)?;
-            (from, since, offset) = (change.local_after, change.at, change.offset);
+            from = change.local_after;
+            since = change.at;
+            offset = change.offset;
             continue;
         };
         let instant = offset.to_timestamp(found).ok()?;

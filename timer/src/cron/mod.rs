@@ -66,7 +66,8 @@ impl Cron {
     /// Returns the local time that an occurrence stands for. One at the end of a gap may stand for a time in the gap.
     pub fn local_time(&self, at: jiff::Timestamp) -> Option<DateTime> {
         let before = at.checked_sub(SignedDuration::from_secs(1)).ok()?;
-        let (local, gap_start) = (self.zone.to_datetime(at), self.zone.to_offset(before).to_datetime(at));
+        let local = self.zone.to_datetime(at);
+        let gap_start = self.zone.to_offset(before).to_datetime(at);
         let is_moved = gap_start < local && dst::fires_after_gap(&self.pattern, self.dst);
         let skipped = is_moved.then(|| self.pattern.next(gap_start, local.year())).flatten();
         Some(skipped.map_or(local, |skipped| skipped.min(local)))
@@ -88,7 +89,8 @@ impl Cron {
 fn with_extra_field_hint(rejection: Rejection, expression: &str, spread: u64) -> Rejection {
     match expression.trim_end().rsplit_once(|c: char| c.is_ascii_whitespace()) {
         Some((five, last)) if five.split_ascii_whitespace().count() == 5 && Pattern::parse(five, spread).is_ok() => {
-            let (hint, five) = (syntax::SIX_FIELDS_HINT, five.trim_end());
+            let hint = syntax::SIX_FIELDS_HINT;
+            let five = five.trim_end();
             let why = rejection.message.trim_end_matches(hint);
             syntax::invalid(format!("{last:?} is one field too many after {five:?}{hint}, and the {why}"))
         }
@@ -158,7 +160,8 @@ pub fn unify_zone(schedule: &mut Schedule) {
         && split_zone(expression, time_zone).is_ok()
         && let (Some(zone), rest) = syntax::split_zone(expression)
     {
-        (*time_zone, *expression) = (zone.to_owned(), rest.to_owned());
+        *time_zone = zone.to_owned();
+        *expression = rest.to_owned();
     }
 }
 

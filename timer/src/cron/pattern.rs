@@ -89,7 +89,9 @@ impl Pattern {
     }
 
     fn next_time(&self, from: Time) -> Option<Time> {
-        let (hour, minute, second) = (from.hour() as u32, from.minute() as u32, from.second() as u32);
+        let hour = from.hour() as u32;
+        let minute = from.minute() as u32;
+        let second = from.second() as u32;
         let first_minute = self.minutes.trailing_zeros();
         let first_second = self.seconds.trailing_zeros();
         let same_hour = self.hours >> hour & 1 == 1;

@@ -320,7 +320,8 @@ fn spread_value(index: usize, text: &str, low: &str, high: &str, hash: u64) -> R
         return Err(field_error(index, text, "`~` in years needs both of its ends"));
     }
     let (high, step) = high.split_once('/').map_or((high, None), |(high, step)| (high, Some(step)));
-    let (low, high) = (bound(low, rule.min)?, bound(high, rule.spread_max)?);
+    let low = bound(low, rule.min)?;
+    let high = bound(high, rule.spread_max)?;
     if low > high {
         return Err(field_error(index, text, format!("{low} comes after {high}")));
     }

@@ -32,7 +32,9 @@ pub(crate) fn describe(expression: &str) -> Option<String> {
     Pattern::parse(expression, 0).ok()?;
     let fields = syntax::fields(expression, 0).ok()?;
     let of_field = |index: usize| values(index, fields.texts[index].split(','));
-    let (hours, minutes, seconds) = (of_field(HOUR)?, of_field(MINUTE)?, of_field(SECOND)?);
+    let hours = of_field(HOUR)?;
+    let minutes = of_field(MINUTE)?;
+    let seconds = of_field(SECOND)?;
     let mut text = times(&hours, &minutes, &seconds);
     match days(&fields)? {
         Some(days) => text += &format!(" on {days}"),
@@ -93,14 +95,16 @@ fn times(hours: &[u16], minutes: &[u16], seconds: &[u16]) -> String {
     }
     let is_all_day = hours.len() == 24;
     if let (&[minute], &[second], Some(step)) = (minutes, seconds, step(hours)) {
-        let (first, last) = (clock(hours[0], minute, second), clock(hours[hours.len() - 1], minute, second));
+        let first = clock(hours[0], minute, second);
+        let last = clock(hours[hours.len() - 1], minute, second);
         return match (is_all_day, minute, second) {
             (true, 0, 0) => "every hour, on the hour".into(),
             (true, _, 0) => format!("every hour at minute {minute}"),
             _ => format!("{} from {first} to {last}", every(step, "hour")),
         };
     }
-    let (of_seconds, of_minutes) = (sixtieths(seconds, "second"), sixtieths(minutes, "minute"));
+    let of_seconds = sixtieths(seconds, "second");
+    let of_minutes = sixtieths(minutes, "minute");
     let mut text = match seconds {
         [0] => of_minutes,
         _ if minutes.len() == 60 && of_seconds.starts_with("every") => of_seconds,

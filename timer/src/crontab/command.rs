@@ -83,7 +83,8 @@ impl Environment {
         let (line, input) = split_input(command);
         let argv =
             if self.variables.contains_key("SHELL") { vec![CUSTOM_SHELL_COMMAND.to_owned(), line] } else { vec![line] };
-        let (cwd, user) = (self.variables.get("HOME").cloned(), user.map(str::to_owned).or_else(|| self.user.clone()));
+        let cwd = self.variables.get("HOME").cloned();
+        let user = user.map(str::to_owned).or_else(|| self.user.clone());
         let exec = ExecTarget { shell: true, env: self.variables.clone(), cwd, user, ..ExecTarget::new(argv) };
         super::Job::Command { exec: Box::new(exec), input }
     }
@@ -91,7 +92,8 @@ impl Environment {
 
 /// Splits a command from its standard input at the first unescaped `%`. Each later `%` becomes a newline in the input.
 fn split_input(command: &str) -> (String, Option<String>) {
-    let (mut parts, mut escaped) = (vec![String::new()], false);
+    let mut parts = vec![String::new()];
+    let mut escaped = false;
     for c in command.chars() {
         let part = parts.last_mut().expect("parts is never empty");
         match c {

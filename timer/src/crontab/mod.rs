@@ -136,9 +136,12 @@ fn parse_lines(
     dst: Dst,
     mut environment: Option<Environment>,
 ) -> Vec<Result<Entry, LineError>> {
-    let (mut zone, mut has_own_zone) = (time_zone.to_string(), false);
+    let mut zone = time_zone.to_string();
+    let mut has_own_zone = false;
     // The `# name:` and `TZ=` values that await the next task, and a `# name:` that no task followed.
-    let (mut name, mut tz, mut unused_name) = (None, None, None);
+    let mut name = None;
+    let mut tz = None;
+    let mut unused_name = None;
     // Warnings about variables, to attach to the next task.
     let mut pending_warnings = Vec::new();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
@@ -284,7 +287,8 @@ fn parse_task(text: &str, zone: &str, dst: Dst, environment: Option<&Environment
     // In cronie, a leading `-` only turns off logging.
     let text = text.strip_prefix('-').unwrap_or(text);
     let count = if text.starts_with('@') { 1 } else { 5 };
-    let (mut fields, mut command) = (Vec::new(), text);
+    let mut fields = Vec::new();
+    let mut command = text;
     while fields.len() < count
         && let Some((field, rest)) = command.split_once(|c: char| c.is_ascii_whitespace())
     {

@@ -84,7 +84,8 @@ pub fn strip_flags<'c>(mut command: &'c str, warnings: &mut Vec<String>) -> Resu
 /// Warns if the first word of a command without a user column looks like a user.
 pub fn user_warning(command: &str) -> Option<String> {
     let mut words = command.split_ascii_whitespace();
-    let (first, second) = (words.next()?, words.next()?);
+    let first = words.next()?;
+    let second = words.next()?;
     let takes_path = |program: &str| TAKE_PATHS.split_ascii_whitespace().any(|known| known == program);
     let is_known = takes_path(first.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'));
     let is_command = second.starts_with(['/', '[']) || takes_path(second);

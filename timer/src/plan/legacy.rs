@@ -38,7 +38,8 @@ impl Plan {
             return None;
         }
         let moves: Vec<i32> = self.rules.iter().map(moved).collect();
-        let (from, until) = (decided_until.saturating_sub(DAY), decided_until.saturating_add(DAY));
+        let from = decided_until.saturating_sub(DAY);
+        let until = decided_until.saturating_add(DAY);
         let plan = self.clone().reaching_back_to(from.saturating_sub(DAY));
         let is_new = |at: &Timestamp| {
             let mut local_times = moves.iter().map(|seconds| later_by(*at, *seconds)).enumerate();

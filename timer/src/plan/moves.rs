@@ -63,7 +63,8 @@ impl Plan {
     /// Returns the first occurrence that the old offsets put after `after`, and the moves that remain with it. Its
     /// instant is after `decided_until`.
     pub fn next_moved(&self, decided_until: Timestamp, after: Timestamp, moves: &Moves) -> (Option<Next>, Moves) {
-        let (schedules, moved) = (0..self.rules.len(), self.with_covered_moved(moves));
+        let schedules = 0..self.rules.len();
+        let moved = self.with_covered_moved(moves);
         let new: Vec<_> =
             schedules.clone().map(|it| moved.undecided_of(it, later_by(after, moves.of(it)), moves)).collect();
         let old: Vec<_> = schedules.clone().map(|it| new[it].map(|at| later_by(at, -moves.of(it)))).collect();
@@ -93,7 +94,8 @@ impl Plan {
         let mut plan = self.clone();
         for range in plan.calendars.iter_mut().flat_map(|calendars| &mut calendars.covered.0) {
             let seconds = moves.of(range.schedule as usize);
-            (range.first, range.last) = (later_by(range.first, seconds), later_by(range.last, seconds));
+            range.first = later_by(range.first, seconds);
+            range.last = later_by(range.last, seconds);
         }
         plan
     }

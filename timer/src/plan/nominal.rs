@@ -72,7 +72,8 @@ impl Plan {
     #[must_use]
     pub fn with_covered(mut self, covered: &Covered) -> Self {
         if self.calendars.is_none() && !covered.0.is_empty() {
-            let (filters, change) = (vec![None; self.rules.len()], CalendarChange::default());
+            let filters = vec![None; self.rules.len()];
+            let change = CalendarChange::default();
             self.calendars = Some(Box::new(PlanCalendars { filters, change, covered: Covered::default() }));
         }
         self.calendars.iter_mut().for_each(|calendars| calendars.covered.clone_from(covered));
@@ -110,8 +111,10 @@ impl Plan {
     /// Returns when this plan fires the occurrence that ran at `at` under earlier calendars, unless it merges with another.
     pub fn firing_instead_of(&self, at: Timestamp) -> Option<Timestamp> {
         (0..self.rules.len()).find_map(|index| {
-            let (filter, own) = (self.filter(index)?, self.all_own(index));
-            let (local, step) = (own.local_time(at)?, if filter.shift? == Shift::Previous { 1 } else { -1 });
+            let filter = self.filter(index)?;
+            let own = self.all_own(index);
+            let local = own.local_time(at)?;
+            let step = if filter.shift? == Shift::Previous { 1 } else { -1 };
             let is_own = |at: &Timestamp| own.next_after(just_before(*at)) == Some(*at);
             let on_day = |days: i64| own.instant(local.checked_add((days * step).days()).ok()?);
             let occurrence = (0..=limits::SHIFT_DAYS as i64).filter_map(on_day).find(is_own)?;

@@ -56,7 +56,8 @@ fn an_occurrence_must_be_in_one_only_in_and_in_no_except_in() {
 #[test]
 fn an_excluded_occurrence_remains_and_another_schedule_can_fire_it() {
     let plan = with_calendars(&spec(vec![limited(utc("0 9 * * *"), &[WORKDAYS], &[], None), utc("0 9 * * sat")]), NOW);
-    let (friday, saturday) = (instant("2026-12-25T09:00:00Z"), instant("2026-12-26T09:00:00Z"));
+    let friday = instant("2026-12-25T09:00:00Z");
+    let saturday = instant("2026-12-26T09:00:00Z");
     assert_eq!(plan.next_after(instant("2026-12-24T09:00:00Z")), Some(friday));
     assert_eq!((plan.excludes(friday), plan.excludes(saturday)), (true, false));
 }
@@ -81,7 +82,8 @@ fn an_occurrence_that_fires_is_not_shifted_too() {
 fn an_occurrence_outside_start_at_and_end_at_does_not_shift_inside() {
     let first = |shift, start_at, end_at| {
         let mut spec = spec(vec![limited(utc("0 9 * * sun"), &["weekdays=mon-fri"], &[], Some(shift))]);
-        (spec.start_at, spec.end_at) = (Some(instant(start_at)), Some(instant(end_at)));
+        spec.start_at = Some(instant(start_at));
+        spec.end_at = Some(instant(end_at));
         with_calendars(&spec, NOW).next_firing(instant(NOW)).map(|next| next.scheduled_at)
     };
     let monday = Some(instant("2027-01-04T09:00:00Z"));

@@ -246,7 +246,8 @@ fn only_endless_fixed_intervals_have_a_period() {
 
 #[test]
 fn stamps_never_go_back() {
-    let (earlier, later) = (instant(CREATED), instant(UPDATED));
+    let earlier = instant(CREATED);
+    let later = instant(UPDATED);
     assert_eq!((stamp(earlier, later), stamp(later, earlier)), (later, later));
 }
 

@@ -61,7 +61,8 @@ impl Case {
 
     /// Moves an occurrence to a day. It keeps the time that its schedule names, on that schedule's clock.
     fn moved(&self, at: Timestamp, day: Date) -> Timestamp {
-        let (zone, exact) = (zone::find(self.zone).unwrap(), at.to_jiff().unwrap());
+        let zone = zone::find(self.zone).unwrap();
+        let exact = at.to_jiff().unwrap();
         let local = zone.to_datetime(exact);
         let Schedule::Cron { expression, .. } = &self.base else {
             let hours = 24 * day.since(local.date()).unwrap().get_days();
@@ -108,7 +109,8 @@ fn cases() -> impl Strategy<Value = Case> {
     let holidays = prop::collection::vec(0..14_i64, 1..6);
     let parts = (0..CHANGES.len(), 0..EXPRESSIONS.len() + 2, 1..128_u8, holidays, shifts);
     parts.prop_map(|(change, schedule, weekdays, holidays, shift)| {
-        let (zone, first_day) = (CHANGES[change].0, CHANGES[change].1.parse::<Date>().unwrap());
+        let zone = CHANGES[change].0;
+        let first_day = CHANGES[change].1.parse::<Date>().unwrap();
         let base = match EXPRESSIONS.get(schedule) {
             Some(expression) => cron(expression, zone, Dst::Twice),
             None if schedule == EXPRESSIONS.len() => Schedule::Every(Millis::from_mins(217)),
@@ -149,8 +151,10 @@ fn a_dense_schedule_agrees_with_the_oracle_around_a_clock_change() {
 #[test]
 fn a_daily_time_in_a_gap_runs_once_a_day() {
     for (weekdays, shift) in [(0b001_1111, Shift::Next), (0b001_1111, Shift::Previous), (0b101_1111, Shift::Next)] {
-        let (zone, first_day) = ("Europe/Berlin", Date::constant(2027, 3, 22));
-        let (base, holidays) = (cron("30 2 * * *", zone, Dst::Vixie), vec![first_day - 30.days()]);
+        let zone = "Europe/Berlin";
+        let first_day = Date::constant(2027, 3, 22);
+        let base = cron("30 2 * * *", zone, Dst::Vixie);
+        let holidays = vec![first_day - 30.days()];
         let plan = Case { zone, first_day, base, weekdays, holidays, shift: Some(shift) }.plan();
         let firings = plan.firings(instant("2027-03-22T00:00:00Z")).map(|next| next.scheduled_at);
         let count = firings.take_while(|at| *at < instant("2027-04-04T12:00:00Z")).count();

@@ -63,7 +63,8 @@ impl Storage for Directory {
     }
 
     fn read(&self, path: &str) -> Result<Vec<u8>> {
-        let (path, mut content) = (self.0.join(path), Vec::new());
+        let path = self.0.join(path);
+        let mut content = Vec::new();
         let read = File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut content));
         read.map_err(cannot("read", &path))?;
         Ok(content)
@@ -71,7 +72,8 @@ impl Storage for Directory {
 
     fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let path = self.0.join(path);
-        let (folder, temporary) = (path.parent().unwrap_or(&self.0), path.with_extension("tmp"));
+        let folder = path.parent().unwrap_or(&self.0);
+        let temporary = path.with_extension("tmp");
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
             let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;

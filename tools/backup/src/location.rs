@@ -111,7 +111,8 @@ impl Location {
 
     /// Begins the backup of a dump. Fails if the location has the backups of another cluster.
     pub fn begin(&self, dump: &Dump, owner: Owner) -> Result<Writer<'_>> {
-        let (backups, id) = (self.list_readable()?, id_of(dump.created_at, dump.index));
+        let backups = self.list_readable()?;
+        let id = id_of(dump.created_at, dump.index);
         if backups.iter().any(|backup| backup.id.is_empty()) {
             return Err(format!(
                 "{} is itself a backup; name the directory that contains it, or an empty one",

@@ -30,7 +30,9 @@ pub struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(crate) fn new(storage: &'a dyn Storage, id: String, dump: &Dump, owner: Owner) -> Self {
         let Dump { cluster_id, created_at, index, level, tasks, .. } = dump.clone();
-        let (format, digest, parts) = (manifest::FORMAT, String::new(), Vec::new());
+        let format = manifest::FORMAT;
+        let digest = String::new();
+        let parts = Vec::new();
         let manifest = Manifest {
             format,
             id,
@@ -102,10 +104,12 @@ pub fn read_pages(
     mut each: impl FnMut(DumpPage) -> Result<()>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
-    let (mut digester, mut done) = (Digester::default(), 0);
+    let mut digester = Digester::default();
+    let mut done = 0;
     for (position, Part { bytes, sha256: expected }) in manifest.parts.iter().enumerate() {
         let name = part_name(position);
-        let (content, mut pages) = (storage.read(&format!("{folder}{name}"))?, Vec::new());
+        let content = storage.read(&format!("{folder}{name}"))?;
+        let mut pages = Vec::new();
         let damaged = |why: String| format!("{name} is damaged: {why}");
         if content.len() as u64 != *bytes {
             return Err(format!("{name} is damaged or truncated: it has {} bytes instead of {bytes}", content.len()));

@@ -99,7 +99,9 @@ fn build(
     options: &Options<'_>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(PathBuf, Restored)> {
-    let (mut built, mut name, mut warnings) = (data.join(STAGING).join("new"), name.to_owned(), Vec::new());
+    let mut built = data.join(STAGING).join("new");
+    let mut name = name.to_owned();
+    let mut warnings = Vec::new();
     let mut source = if Path::new(&name).join("node.json").exists() {
         let copy = data.join(STAGING).join("copy");
         copy_node(Path::new(&name), &copy, Tables::Copy)?;

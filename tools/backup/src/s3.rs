@@ -136,7 +136,8 @@ impl ListPage {
 
 impl Storage for S3 {
     fn list(&self) -> Result<Vec<String>> {
-        let (mut paths, mut token) = (Vec::new(), None::<String>);
+        let mut paths = Vec::new();
+        let mut token = None::<String>;
         loop {
             let credentials = self.credentials()?;
             let mut action = self.bucket.list_objects_v2(Some(&credentials));

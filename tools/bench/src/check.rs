@@ -320,7 +320,8 @@ mod tests {
     }
 
     fn fire(task: u64) -> Fire {
-        let (run, state) = (RunId(task), RunState::Succeeded);
+        let run = RunId(task);
+        let state = RunState::Succeeded;
         Fire { occurrence: id(task), run, state, fired_at: Some(Timestamp::from_millis(1000)), attempts: Vec::new() }
     }
 
@@ -338,7 +339,8 @@ mod tests {
     }
 
     fn attempt(number: u32, result: AttemptResult) -> AttemptRecord {
-        let (token, ended_at) = (Token(u64::from(number)), Timestamp::from_millis(2000));
+        let token = Token(u64::from(number));
+        let ended_at = Timestamp::from_millis(2000);
         AttemptRecord {
             number,
             token,

@@ -44,7 +44,8 @@ async fn read_task(client: &Client, task: TaskId, runs: &RunDetail) -> Result<Co
     let mut committed = from_ledger(task, &entries);
     let counted: u64 = entries.iter().map(|entry| entry.count).sum();
     if counted + folded.total() != tally.total() {
-        let (total, folded) = (tally.total(), folded.total());
+        let total = tally.total();
+        let folded = folded.total();
         committed
             .unbalanced
             .push(format!("{task}: {counted} in ledger entries plus {folded} compacted is not the total of {total}"));

@@ -51,13 +51,15 @@ impl Histogram {
             return None;
         }
         let rank = quantile * total;
-        let (mut lower, mut below) = (0.0, 0.0);
+        let mut lower = 0.0;
+        let mut below = 0.0;
         for (bound, count) in &self.buckets {
             if *count >= rank && *count > below {
                 let within = (rank - below) / (count - below);
                 return Some(if bound.is_finite() { lower + (bound - lower) * within } else { lower });
             }
-            (lower, below) = (*bound, *count);
+            lower = *bound;
+            below = *count;
         }
         None
     }

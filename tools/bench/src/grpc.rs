@@ -76,13 +76,16 @@ pub async fn closed_loop(
     message: impl Fn(u64) -> Bytes + Send + Sync + 'static,
 ) -> Result<Submitted> {
     let methods = futures::future::try_join_all(servers.iter().map(|server| Method::connect(server, path))).await?;
-    let (shared, started, mut tasks) = (Arc::new((AtomicU64::new(0), message)), Instant::now(), JoinSet::new());
+    let shared = Arc::new((AtomicU64::new(0), message));
+    let started = Instant::now();
+    let mut tasks = JoinSet::new();
     for mut method in methods.iter().cycle().take(clients).cloned() {
         let shared = shared.clone();
         tasks.spawn(async move {
             let mut latencies = Latencies::default();
             while started.elapsed() < within {
-                let (message, sent) = ((shared.1)(shared.0.fetch_add(1, Ordering::Relaxed)), Instant::now());
+                let message = (shared.1)(shared.0.fetch_add(1, Ordering::Relaxed));
+                let sent = Instant::now();
                 method.call(message).await?;
                 latencies.record(sent.elapsed());
             }

@@ -70,7 +70,8 @@ impl Endpoint {
         if self != Self::Batch {
             return TaskCounts { created: u64::from(self == Self::Single), rejected: 0 };
         }
-        let (mut created, mut rejected) = (0, 0);
+        let mut created = 0;
+        let mut rejected = 0;
         for line in response.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             // `{"line":17,"status":201,...`
             let second = line.splitn(3, |byte| *byte == b',').nth(1).unwrap_or_default();

@@ -48,7 +48,8 @@ pub fn run<'a>(
     report_progress: &'a mut dyn FnMut(&str),
 ) -> LocalBoxFuture<'a, Result<Report>> {
     Box::pin(async move {
-        let (load, namespace) = (load_average(), format!("bench-{}-{}", clock::now().as_millis(), std::process::id()));
+        let load = load_average();
+        let namespace = format!("bench-{}-{}", clock::now().as_millis(), std::process::id());
         client.create_namespace(&namespace).await.with_context(|| format!("creating the namespace {namespace}"))?;
         report_progress(&format!("working in the namespace {namespace}"));
         let ramp = Ramp { client: client.with_namespace(&namespace), options, lateness: Arc::default() };
@@ -80,7 +81,8 @@ impl Ramp {
         self.client.put_task(TASK, &spec, Condition::None).await.context("creating the task")?;
         let origin = Instant::now();
         let _workers = self.start_workers(origin)?;
-        let (mut rows, mut sustained) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut sustained = 0;
         let mut reason = "the highest rate that is offered".to_owned();
         let bound_ms = self.options.bound.as_secs_f64() * 1000.0;
         for batch in std::iter::successors(Some(FIRST_BATCH), |batch| (*batch < LAST_BATCH).then_some(batch * 2)) {
@@ -127,7 +129,8 @@ impl Ramp {
 
     /// Offers one rate, whatever the cluster answers meanwhile, and returns the lateness of its jobs.
     async fn step(&self, batch: u32, origin: Instant) -> Result<Latencies> {
-        let (started, interval) = (Instant::now(), Duration::from_secs(1) / BATCHES_PER_SECOND);
+        let started = Instant::now();
+        let interval = Duration::from_secs(1) / BATCHES_PER_SECOND;
         let batches = self.options.step.div_duration_f64(interval) as u32;
         let mut submits = JoinSet::new();
         for due in (0..batches).map(|number| started + interval * number) {
@@ -138,7 +141,8 @@ impl Ramp {
             }
         }
         submits.join_all().await.into_iter().collect::<Result<()>>()?;
-        let (jobs, deadline) = (u64::from(batches * batch), Instant::now() + self.options.bound + GRACE);
+        let jobs = u64::from(batches * batch);
+        let deadline = Instant::now() + self.options.bound + GRACE;
         loop {
             let arrived = lock(&self.lateness).len();
             if arrived >= jobs {

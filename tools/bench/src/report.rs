@@ -85,7 +85,9 @@ impl Row {
         if latencies.is_empty() {
             return self;
         }
-        let (p50_ms, p99_ms, max_ms) = (latencies.p50_ms(), latencies.p99_ms(), latencies.max_ms());
+        let p50_ms = latencies.p50_ms();
+        let p99_ms = latencies.p99_ms();
+        let max_ms = latencies.max_ms();
         Self { p50_ms: Some(p50_ms), p99_ms: Some(p99_ms), max_ms: Some(max_ms), ..self }
     }
 
@@ -116,7 +118,8 @@ pub fn merge(repetitions: Vec<Vec<Row>>) -> Vec<Row> {
     for mut rows in order.into_iter().filter_map(|name| by_name.remove(&name)) {
         rows.sort_by(|a, b| a.value.total_cmp(&b.value));
         let range = rows[rows.len() - 1].value - rows[0].value;
-        let (count, middle) = (rows.len(), rows.len() / 2);
+        let count = rows.len();
+        let middle = rows.len() / 2;
         let mut costs: Vec<Cost> = rows.iter().filter_map(|row| row.cost).collect();
         costs.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
         let median = Row { cost: costs.get(costs.len() / 2).copied(), ..rows.swap_remove(middle) };

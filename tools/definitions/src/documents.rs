@@ -175,17 +175,22 @@ fn looks_like_json(text: &str) -> bool {
 
 /// Returns the offset of a value of a JSON text that is beyond [`MAX_VALUES`].
 fn excess_value(text: &str) -> Option<usize> {
-    let (mut is_quoted, mut is_escaped, mut is_in_word, mut count) = (false, false, false, 0);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    let mut is_in_word = false;
+    let mut count = 0;
     text.bytes().position(|byte| {
         if is_quoted {
-            (is_quoted, is_escaped) = (is_escaped || byte != b'"', !is_escaped && byte == b'\\');
+            is_quoted = is_escaped || byte != b'"';
+            is_escaped = !is_escaped && byte == b'\\';
             return false;
         }
         let is_word = byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
         count += usize::from(b"\"[{".contains(&byte) || (is_word && !is_in_word));
         // The string before a colon is a key.
         count = count.saturating_sub(usize::from(byte == b':'));
-        (is_quoted, is_in_word) = (byte == b'"', is_word);
+        is_quoted = byte == b'"';
+        is_in_word = is_word;
         count > MAX_VALUES
     })
 }
@@ -193,7 +198,8 @@ fn excess_value(text: &str) -> Option<usize> {
 /// Returns the places of the JSON values that follow each other in a text.
 fn split_json(text: &str) -> serde_json::Result<Vec<Range<usize>>> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let (mut ranges, mut start) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut start = 0;
     while let Some(value) = values.next() {
         if value.is_err() && start == 0 {
             // The full check of the text has a more precise message.

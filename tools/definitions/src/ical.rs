@@ -86,7 +86,8 @@ pub fn expand(spec: &mut CalendarSpec, text: &str, except: bool, filter: &Filter
             replaced.entry(uid.value.as_str()).or_default().push(id.moment(&id.value)?);
         }
     }
-    let (mut entries, mut skipped) = (Entries::default(), Skipped::default());
+    let mut entries = Entries::default();
+    let mut skipped = Skipped::default();
     let mut titles = BTreeMap::new();
     let is_cancelled = |event: &Event| event.get("STATUS").is_some_and(|status| status.is("CANCELLED"));
     for event in events.into_iter().filter(|event| !is_cancelled(event) && filter.admits(event)) {
@@ -205,7 +206,8 @@ impl<'a> Series<'a> {
     /// Returns the day that a moment stands for. For an all-day event, Outlook writes local midnight in UTC, which east
     /// of Greenwich is on the day before.
     fn day(moment: &Moment) -> Date {
-        let (day, time) = (moment.local.date(), moment.local.time());
+        let day = moment.local.date();
+        let time = moment.local.time();
         let is_eastern_midnight = moment.zone == Some(TimeZone::UTC) && time.hour() >= 11 && time.minute() % 15 == 0;
         if is_eastern_midnight { day.tomorrow().unwrap_or(day) } else { day }
     }
@@ -264,7 +266,8 @@ impl<'a> Series<'a> {
 
     fn add_instance(&self, entries: &mut Entries, start: &Moment) -> Option<()> {
         if self.zone.is_none() {
-            let (first, last) = (start.local.date(), self.last_day(start.local.date())?);
+            let first = start.local.date();
+            let last = self.last_day(start.local.date())?;
             entries.dates.insert(if first == last { first.to_string() } else { format!("{first}/{last}") });
         } else if !self.length.is_zero() {
             let from = self.zoned(start)?;

@@ -11,7 +11,8 @@ impl Definitions {
     pub fn check(&mut self, now: Timestamp) -> Vec<String> {
         let Self { tasks, calendars, faults, .. } = self;
         let compiled = compile_calendars(calendars.iter().map(|(name, calendar)| (name, &calendar.value)));
-        let (mut warnings, anchors) = (Vec::new(), Anchors::new(now, 0));
+        let mut warnings = Vec::new();
+        let anchors = Anchors::new(now, 0);
         for (name, Defined { value, document }) in &*tasks {
             let spec = &value.spec;
             let missing: Vec<&str> =

@@ -57,7 +57,8 @@ impl LogLimiter {
         loop {
             seam::clock::sleep(WINDOW).await;
             for (callsite, lines) in self.take_suppressed() {
-                let (file, line) = (callsite.file().unwrap_or_default(), callsite.line().unwrap_or_default());
+                let file = callsite.file().unwrap_or_default();
+                let line = callsite.line().unwrap_or_default();
                 tracing::warn!(lines, of = callsite.target(), at = %format_args!("{file}:{line}"), "similar log lines were suppressed");
             }
         }

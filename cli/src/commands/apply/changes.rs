@@ -46,13 +46,15 @@ pub fn compare(old: &Value, new: &Value) -> Vec<FieldChange> {
 
 fn collect(path: String, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<FieldChange>) {
     let is_object_or_absent = |value: Option<&Value>| value.is_none_or(Value::is_object);
-    let (old_keys, new_keys) = (keys(old), keys(new));
+    let old_keys = keys(old);
+    let new_keys = keys(new);
     match (old, new) {
         _ if old == new => {}
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
             // Without the equal items at the end, an insertion does not show as a change of all that follows it.
             let equal = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-            let (old, new) = (&old[..old.len() - equal], &new[..new.len() - equal]);
+            let old = &old[..old.len() - equal];
+            let new = &new[..new.len() - equal];
             for index in 0..old.len().max(new.len()) {
                 collect(format!("{path}[{index}]"), old.get(index), new.get(index), changes);
             }

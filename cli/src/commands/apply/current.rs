@@ -78,8 +78,10 @@ impl Current {
 
     /// Returns the definitions under which runs are running, each with the name of its task. They may be old versions.
     pub async fn running(&self, client: &Client) -> Result<Vec<(String, TaskSpec)>, Failure> {
-        let (mut filter, mut versions) = (RunFilter::default(), BTreeSet::new());
-        (filter.states, filter.limit) = (vec![RunState::Running], Some(limits::PAGE_ITEMS));
+        let mut filter = RunFilter::default();
+        let mut versions = BTreeSet::new();
+        filter.states = vec![RunState::Running];
+        filter.limit = Some(limits::PAGE_ITEMS);
         loop {
             let page = client.find_runs(&filter).await?;
             versions.extend(page.items.into_iter().filter_map(|run| Some((run.task?, run.version))));

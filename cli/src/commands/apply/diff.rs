@@ -104,7 +104,8 @@ impl Diff {
 }
 
 fn entry<'a>(plan: &Plan, step: &'a Step, set: Option<&String>) -> Entry<'a> {
-    let (Plan { definitions, current, .. }, name) = (plan, &step.name);
+    let Plan { definitions, current, .. } = plan;
+    let name = &step.name;
     let mut note = "the order of fields or the notation of a value changes";
     let (old, new) = match step.kind {
         _ if step.action == Action::Delete => return Entry { step, fields: Vec::new(), note: None },

@@ -91,7 +91,8 @@ pub async fn execute(client: &Client, plan: &Plan, options: &SetOptions, report:
     let (deletions, writes): (Vec<&Step>, Vec<&Step>) =
         plan.steps.iter().partition(|step| step.action == Action::Delete);
     // A task is written after those that it triggers, so that no state in between has a cycle.
-    let (graph, mut by_rank) = (plan.trigger_graph(), BTreeMap::<usize, Vec<&Defined<NamedTask>>>::new());
+    let graph = plan.trigger_graph();
+    let mut by_rank = BTreeMap::<usize, Vec<&Defined<NamedTask>>>::new();
     // Sources and hooks come after the tasks, so that their first events find their triggers.
     let (inputs, writes): (Vec<&Step>, Vec<&Step>) =
         writes.into_iter().partition(|step| matches!(step.kind, Kind::Source | Kind::Hook));
@@ -207,7 +208,8 @@ async fn delete_all(client: &Client, plan: &Plan, steps: &[&Step], report: &mut 
 }
 
 async fn delete(client: &Client, plan: &Plan, step: &Step) -> Result<Vec<Warning>, Failure> {
-    let (Step { kind, name, .. }, mut warnings) = (step, Vec::new());
+    let Step { kind, name, .. } = step;
+    let mut warnings = Vec::new();
     let (result, missing) = match kind {
         Kind::Task => {
             // The name may belong to another writer's new task by now.

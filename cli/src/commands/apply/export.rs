@@ -70,7 +70,8 @@ impl Export {
                 writer.write(Kind::Calendar, &name, Json::of(&Tagged { kind: Kind::Calendar, name: &name, spec }))?;
             }
         }
-        let (mut used_queues, mut redacted) = (BTreeSet::new(), 0);
+        let mut used_queues = BTreeSet::new();
+        let mut redacted = 0;
         let write_task = |mut task: TaskView| {
             used_queues.extend(task.spec.targets().filter_map(Target::queue));
             redacted += u64::from(has_secrets(&mut task.spec));
@@ -160,7 +161,8 @@ impl Writer<'_> {
         };
         // Dots are replaced too, so that no name makes a file that `apply` skips.
         let stem = format!("{kind}s/{}", name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_"));
-        let (mut unique, mut number) = (stem.clone(), 1);
+        let mut unique = stem.clone();
+        let mut number = 1;
         while !self.paths.insert(unique.to_ascii_lowercase()) {
             number += 1;
             unique = format!("{stem}.{number}");

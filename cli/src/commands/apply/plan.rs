@@ -243,10 +243,13 @@ impl Plan {
         faults: &mut Faults,
     ) -> Result<BTreeSet<String>, Failure> {
         let mut checked = BTreeSet::new();
-        let (calendars, changed_calendars) = (self.new_calendars(), self.changed_calendars());
-        let (mut candidates, mut unchanged) = (Vec::new(), 0);
+        let calendars = self.new_calendars();
+        let changed_calendars = self.changed_calendars();
+        let mut candidates = Vec::new();
+        let mut unchanged = 0;
         for (name, defined) in &self.definitions.tasks {
-            let (spec, old) = (&defined.value.spec, self.current.tasks.get(name));
+            let spec = &defined.value.spec;
+            let old = self.current.tasks.get(name);
             let mut shown = spec.clone();
             campanile_server::hide_secrets(&mut shown);
             let looks_same = old.is_some_and(|old| is_same(&old.spec, &shown));
@@ -268,7 +271,9 @@ impl Plan {
             Err(failure) if purpose != Purpose::Apply && failure.has_code(Code::Forbidden) => vec![None; sent.len()],
             outcomes => outcomes?,
         };
-        let (mut outcomes, mut steps, mut unverified) = (outcomes.into_iter(), Vec::new(), 0);
+        let mut outcomes = outcomes.into_iter();
+        let mut steps = Vec::new();
+        let mut unverified = 0;
         for task in &candidates {
             let outcome = if task.is_sent { outcomes.next().flatten() } else { None };
             let change = match outcome {
@@ -312,7 +317,8 @@ impl Plan {
 impl SetOptions {
     /// Adds the set's label. Without `--set`, a definition stays in the set that it is in.
     fn label(&self, labels: &mut Labels, old: Option<&Labels>, document: &Document, faults: &mut Faults) {
-        let (own, old) = (labels.get(SET_LABEL), old.and_then(|labels| labels.get(SET_LABEL)));
+        let own = labels.get(SET_LABEL);
+        let old = old.and_then(|labels| labels.get(SET_LABEL));
         if let Some((own, set)) = own.zip(self.set.as_ref()).filter(|(own, set)| own != set) {
             let message = format!("the label names set {own:?}, but --set names {set:?}; remove the label");
             faults.add_field(document, &format!("labels.{SET_LABEL}"), message);
@@ -350,7 +356,8 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     fn check_locally(&self, namespace: &str, calendars: &Calendars, faults: &mut Faults) {
         let NamedTask { spec, state, .. } = &self.defined.value;
-        let (task, now) = (TaskName { namespace: namespace.into(), name: self.name.into() }, now());
+        let task = TaskName { namespace: namespace.into(), name: self.name.into() };
+        let now = now();
         let created_at = self.old.map_or(now, |old| old.created_at);
         let anchors = Anchors { created_at, ..Anchors::new(now, campanile_server::spread_of(&task)) };
         let is_created_finished = self.old.is_none() && *state == Some(TaskStatus::Finished);

@@ -81,7 +81,9 @@ struct Context {
 impl Rehearsal {
     pub fn of(plan: &Plan, namespace: &str, span: Millis, shown: Option<usize>) -> Self {
         let now = now();
-        let (mut cases, mut known, mut tasks) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut cases = Vec::new();
+        let mut known = BTreeMap::new();
+        let mut tasks = Vec::new();
         for (name, case) in affected_tasks(plan, namespace, now) {
             let index = *known.entry(format!("{case:?}")).or_insert_with(|| {
                 cases.push(case);
@@ -98,7 +100,8 @@ impl Rehearsal {
             new_calendars: plan.new_calendars(),
         };
         let outcomes = context.compare_all(&cases);
-        let (mut headings, mut cut_short) = (<[Vec<Listing>; 4]>::default(), BTreeMap::new());
+        let mut headings = <[Vec<Listing>; 4]>::default();
+        let mut cut_short = BTreeMap::new();
         for (name, index) in tasks {
             let Outcome { listings, cut_at } = &outcomes[index];
             for (heading, listing) in headings.iter_mut().zip(listings).filter(|(_, listing)| listing.count > 0) {
@@ -200,7 +203,8 @@ impl Timing {
     /// Compiles `schedules` within this timing's bounds.
     fn compile(&self, schedules: &[Schedule], calendars: &Calendars) -> Option<Schedules> {
         let mut spec = TaskSpec::new(schedules.to_vec(), Target::Http(HttpTarget::new("")));
-        (spec.start_at, spec.end_at) = (self.start_at, self.end_at);
+        spec.start_at = self.start_at;
+        spec.end_at = self.end_at;
         Schedules::compile_existing(&spec, self.anchors).ok()?.with_calendars(schedules, calendars).ok()
     }
 

@@ -80,7 +80,9 @@ impl Validate {
         }
         let [brokers, sources, hooks, alerts] = [Kind::Broker, Kind::Source, Kind::Hook, Kind::Alert]
             .map(|wanted| resources.keys().filter(|(kind, _)| *kind == wanted).count());
-        let (tasks, queues, calendars) = (tasks.len(), queues.len(), calendars.len());
+        let tasks = tasks.len();
+        let queues = queues.len();
+        let calendars = calendars.len();
         let summary = Summary { tasks, queues, calendars, brokers, sources, hooks, alerts, programs, warnings, needs };
         output.print(&summary, |_| {
             let others = [(brokers, "broker"), (sources, "source"), (hooks, "hook"), (alerts, "alert rule")]

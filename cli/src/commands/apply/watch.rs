@@ -36,7 +36,8 @@ pub async fn run(client: &Client, sources: &Sources, options: &SetOptions, outpu
 }
 
 async fn watch(client: &Client, sources: &Sources, options: &SetOptions, output: &mut Output) {
-    let (mut files, mut included) = (sources.read(), Vec::<File>::new());
+    let mut files = sources.read();
+    let mut included = Vec::<File>::new();
     let mut changed_at = Instant::now();
     let mut due = Some(changed_at);
     let mut last_error = String::new();

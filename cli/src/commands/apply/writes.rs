@@ -31,7 +31,8 @@ pub async fn send(client: &Client, tasks: &[&NamedTask], mode: BatchMode) -> Res
         }
         let mut rest = &pending[..];
         while !rest.is_empty() {
-            let (mut body, mut count) = (Vec::new(), 0);
+            let mut body = Vec::new();
+            let mut count = 0;
             while count < rest.len().min(BATCH_TASKS) && body.len() < BATCH_BYTES {
                 body.extend_from_slice(&lines[rest[count]]);
                 body.push(b'\n');

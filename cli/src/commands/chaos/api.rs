@@ -80,7 +80,8 @@ pub async fn handle(proxy: Arc<Proxy>, from: String, mut head: Parts, body: Byte
             [segments.join("/").as_str()].into_iter().chain(uri.query()).collect::<Vec<_>>().join("?").parse()?;
         if let [call @ ("claims" | "heartbeats" | "beats" | "completions")] = segments[4..] {
             // A claim outlives a killed program, so that the runs in its answer are given back.
-            let (own, call) = (proxy.clone(), call.to_owned());
+            let own = proxy.clone();
+            let call = call.to_owned();
             return proxy.spawn(async move { workers::handle(&own, from, &call, head, &body).await }).await?;
         }
         if segments[4..] == ["steps"] {

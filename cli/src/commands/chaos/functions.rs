@@ -32,7 +32,9 @@ pub async fn handle(proxy: &Arc<Proxy>, head: Parts, body: axum::body::Bytes) ->
 }
 
 async fn handle_run(proxy: &Arc<Proxy>, worker: &str, mut item: RunSteps) -> Result<RunStepsResult, Error> {
-    let (lease, mut fault, mut has_body) = ((item.run, item.token), None, false);
+    let lease = (item.run, item.token);
+    let mut fault = None;
+    let mut has_body = false;
     let mut kill = None;
     for step in &mut item.steps {
         let Some(place) = place_of(&proxy.state(), lease, step) else { continue };
@@ -84,7 +86,8 @@ fn place_of(state: &State, lease: Lease, step: &StepReport) -> Option<String> {
 /// Notes a step that can be made to fail. Returns whether it gets trials.
 fn note(state: &mut State, lease: Lease, place: &str) -> bool {
     let Some(function) = state.workers.attempts.get(&lease).map(|attempt| &attempt.place) else { return false };
-    let (prefix, seen) = (step_place(function, "", false), &mut state.seen);
+    let prefix = step_place(function, "", false);
+    let seen = &mut state.seen;
     let is_planned = state.faults.iter().any(|armed| armed.fault.place == place);
     if is_planned
         || seen.may_fail.iter().filter(|other| other.starts_with(&prefix) && *other != place).count() < MAX_PLACES
@@ -111,7 +114,8 @@ fn begin_body(state: &mut State, lease: Lease, place: String, step: &mut StepRep
         Kind::Kill | Kind::Leader => is_free,
     });
     if let Some(Chosen { kind: Kind::Fail, index, .. }) = chosen {
-        (step.doubt, step.error) = (None, Some(ON_PURPOSE.to_owned()));
+        step.doubt = None;
+        step.error = Some(ON_PURPOSE.to_owned());
         state.hit(index, lease.0);
         return None;
     }

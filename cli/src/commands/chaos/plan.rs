@@ -124,7 +124,8 @@ impl Plan {
 
     /// Plans the trials that follow from one that has passed.
     pub fn learn(&mut self, planned: &Planned, outcome: &Outcome) {
-        let (faults, seen) = (planned.faults(), &outcome.seen);
+        let faults = planned.faults();
+        let seen = &outcome.seen;
         if faults.iter().all(|fault| fault.kind == Kind::Fail) {
             self.add_new_places(&faults, seen);
         }

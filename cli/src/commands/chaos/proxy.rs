@@ -128,7 +128,8 @@ impl Proxy {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
-        let (proxy, own) = (self.clone(), address.clone());
+        let proxy = self.clone();
+        let own = address.clone();
         let router = axum::Router::new().fallback(move |request: Request| async move {
             let (head, body) = request.into_parts();
             let result = async { handle(proxy, own, head, read(body).await?).await }.await;

@@ -103,7 +103,8 @@ impl<'t> Trial<'t> {
     /// An error means that no trial can be run.
     pub async fn run(mut self, cluster: &mut ProcessCluster) -> Result<Outcome, Failure> {
         let start = Instant::now();
-        let (victims, proxy) = (self.victims.take().expect("a trial runs once"), self.proxy.clone());
+        let victims = self.victims.take().expect("a trial runs once");
+        let proxy = self.proxy.clone();
         cluster.wait_all_ready(CLUSTER_TIMEOUT).await.map_err(to_failure)?;
         proxy.client.create_namespace(&proxy.namespace).await?;
         let result = self.play(cluster, victims).await;
@@ -201,7 +202,8 @@ impl<'t> Trial<'t> {
 
     async fn run_script(&self, flag: &str, script: &str) -> Result<Program, Failure> {
         let mut program = self.start(&["/bin/sh", "-c", script].map(str::to_owned))?;
-        let (limit, start) = (self.options.timeout, Instant::now());
+        let limit = self.options.timeout;
+        let start = Instant::now();
         let problem = loop {
             match program.status() {
                 Some(status) if status.success() => return Ok(program),
@@ -217,7 +219,8 @@ impl<'t> Trial<'t> {
 
     /// Waits until the jobs' tasks exist, and the command claims or takes webhooks.
     async fn wait_until_ready(&self, command: &mut Program, must_claim: bool) -> Result<(), Failure> {
-        let (limit, start) = (self.options.start_timeout, Instant::now());
+        let limit = self.options.start_timeout;
+        let start = Instant::now();
         loop {
             if let Some(problem) = exit_of(command) {
                 return Err(Failure::failed(problem));
@@ -345,7 +348,8 @@ impl<'t> Trial<'t> {
     }
 
     async fn runs(&self, states: &[RunState]) -> Result<Vec<RunView>, Failure> {
-        let (mut filter, mut runs) = (RunFilter::default(), Vec::new());
+        let mut filter = RunFilter::default();
+        let mut runs = Vec::new();
         filter.states = states.to_vec();
         loop {
             let page = self.proxy.client.find_runs(&filter).await?;
@@ -369,7 +373,8 @@ impl<'t> Trial<'t> {
 
     /// Returns a run, followed by the workflow runs that it works for. Retention may have removed them.
     async fn with_parents(&self, run: RunId) -> Vec<RunView> {
-        let (mut runs, mut next) = (Vec::new(), Some(run));
+        let mut runs = Vec::new();
+        let mut next = Some(run);
         while let Some(run) = next.take() {
             let Ok(view) = self.proxy.client.get_run(run).await else { break };
             next = view
@@ -406,7 +411,8 @@ impl<'t> Trial<'t> {
     async fn read_runs(&self) -> Result<Outcome, Failure> {
         let mut outcome = Outcome::default();
         let faults: Vec<_> = self.proxy.state().faults.iter().map(|it| (it.fault.clone(), it.hit.clone())).collect();
-        let (mut refused, mut parents) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut parents = Vec::new();
         for (fault, hit) in faults {
             refused.extend(hit.iter().copied().filter(|_| fault.kind == Kind::Fail || fault.moment == Moment::Last));
             if let Some(run) = hit.first().filter(|_| fault.kind == Kind::Lost)

@@ -76,7 +76,8 @@ impl Webhook {
     }
 
     async fn deliver(self, place: String, chosen: Option<Chosen>) -> Result<Response, Error> {
-        let (proxy, run) = (self.proxy.clone(), self.run);
+        let proxy = self.proxy.clone();
+        let run = self.run;
         proxy.state().webhooks.answered.remove(&run);
         // The service may be starting again after a kill.
         while tokio::net::TcpStream::connect(&self.receiver).await.is_err() {

@@ -197,7 +197,8 @@ async fn edit_runs(proxy: &Proxy, program: &str, worker: &str, mut answer: Objec
 
 /// Notes a claimed run, and returns whether the worker may have it.
 fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
-    let (lease, mut state) = (lease_of(run), proxy.state());
+    let lease = lease_of(run);
+    let mut state = proxy.state();
     let workers = &mut state.workers;
     if workers.attempts.contains_key(&lease) {
         return true;
@@ -212,7 +213,8 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
         Some(workers.attempts.get_mut(&stale)?.start.insert(Arc::new(Barrier::new(2))).clone())
     });
     let is_function = run.contains_key("journal");
-    let (has_spare, is_idle) = (workers.spare.is_some() && !is_function, workers.is_idle());
+    let has_spare = workers.spare.is_some() && !is_function;
+    let is_idle = workers.is_idle();
     let step = get::<StepContext>(run, "workflow").map(|it| step_place(&it.task, &it.step, it.undo));
     let task: String = get(run, "task").unwrap_or_default();
     let place = state.place_of(&task, step);
@@ -229,8 +231,10 @@ fn take(proxy: &Proxy, program: &str, worker: &str, run: &Object) -> bool {
         state.count_attempt(lease.0, &place);
     }
     let chosen = state.begin(lease.0, &task, &place, |kind| !is_spare && (has_spare || kind != Kind::Stale));
-    let (program, worker) = (program.to_owned(), worker.to_owned());
-    let (queue, bodies) = (get(run, "queue").unwrap_or_default(), Default::default());
+    let program = program.to_owned();
+    let worker = worker.to_owned();
+    let queue = get(run, "queue").unwrap_or_default();
+    let bodies = Default::default();
     let attempt = Attempt {
         queue,
         is_function,
@@ -273,7 +277,8 @@ pub async fn make_stale(proxy: &Proxy, worker: &str, lease: Lease) {
 fn start(proxy: &Arc<Proxy>, lease: Lease) -> Option<Arc<Barrier>> {
     let mut state = proxy.state();
     let attempt = state.workers.attempts.get_mut(&lease).filter(|attempt| !attempt.has_started)?;
-    (attempt.has_started, attempt.since) = (true, Instant::now());
+    attempt.has_started = true;
+    attempt.since = Instant::now();
     // Two attempts of a function meet at a step.
     let barrier = attempt.start.clone().filter(|_| !attempt.is_function);
     drop(state);

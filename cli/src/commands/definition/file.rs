@@ -56,7 +56,9 @@ pub fn read_tasks(file: &str) -> Result<Vec<FileTask>, Failure> {
         let items = root.items().unwrap_or_else(|| vec![document.json()]);
         definitions.extend(items.into_iter().map(|item| document.part(item)));
     }
-    let (count, mut tasks, mut errors) = (definitions.len(), Vec::new(), Vec::new());
+    let count = definitions.len();
+    let mut tasks = Vec::new();
+    let mut errors = Vec::new();
     for (index, document) in definitions.into_iter().enumerate() {
         match parse_task(&document, Level::NEWEST) {
             Ok(task) => tasks.push(FileTask { task, document }),
@@ -82,7 +84,8 @@ fn parse_task(document: &Document, level: Level) -> Result<NamedTask, Rejection>
     };
     // A task without a name is shown under its id.
     let name = optional::<String>(&fields, "name")?.filter(|name| name.parse::<TaskId>().is_err());
-    let (state, decided_until) = (optional(&fields, "state")?, optional(&fields, "decided_until")?);
+    let state = optional(&fields, "state")?;
+    let decided_until = optional(&fields, "decided_until")?;
     fields.retain(|field, _| !READ_ONLY_FIELDS.contains(&field.as_str()));
     Ok(NamedTask { name, state, decided_until, spec: campanile_server::parse_definition(fields, level)? })
 }

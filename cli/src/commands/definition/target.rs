@@ -191,7 +191,8 @@ impl TargetFlags {
             Target::Plugin(plugin) => {
                 if let Some(given) = self.plugin {
                     let mut parts = given.splitn(2, '@').map(str::to_owned);
-                    (plugin.name, plugin.version) = (parts.next().unwrap_or_default(), parts.next());
+                    plugin.name = parts.next().unwrap_or_default();
+                    plugin.version = parts.next();
                 }
             }
             Target::Backup(backup) => {

@@ -74,9 +74,11 @@ impl CronJobs {
         for manifest in &manifests {
             *by_name.entry(manifest.metadata("name").to_owned()).or_default() += 1;
         }
-        let (mut translation, mut names) = (Translation::default(), BTreeSet::new());
+        let mut translation = Translation::default();
+        let mut names = BTreeSet::new();
         for mut manifest in manifests {
-            let (namespace, name) = (manifest.metadata("namespace"), manifest.metadata("name"));
+            let namespace = manifest.metadata("namespace");
+            let name = manifest.metadata("name");
             let is_shared = by_name[name] > 1 && !namespace.is_empty();
             let name = if is_shared { format!("{namespace}/{name}") } else { name.to_owned() };
             match self.translate(&name, &mut manifest) {
@@ -111,7 +113,8 @@ impl CronJobs {
                         Some("CronJob") => manifests.push(manifest),
                         None if manifest.value.pointer(JOB_TEMPLATE).is_some() => manifests.push(manifest),
                         kind => {
-                            let (source, kind) = (&manifest.source, kind.unwrap_or("a document without a kind"));
+                            let source = &manifest.source;
+                            let kind = kind.unwrap_or("a document without a kind");
                             output.note(&format!("warning: {source}: {kind} is not a CronJob, and is left out"));
                         }
                     }
@@ -221,8 +224,8 @@ impl CronJobs {
             1 => None,
             _ => Some("the pod has several containers"),
         };
-        let (queue, is_for_agent) =
-            (self.queue.as_deref().unwrap_or(DEFAULT_QUEUE), self.destination.programs.is_some());
+        let queue = self.queue.as_deref().unwrap_or(DEFAULT_QUEUE);
+        let is_for_agent = self.destination.programs.is_some();
         if self.queue.is_none() || is_for_agent {
             let Some(obstacle) = obstacle else {
                 task["target"] = json!({"exec": manifest.take_command(is_for_agent)?});
@@ -277,7 +280,8 @@ impl Manifest {
         let image = self.take::<String>(CONTAINER, "image")?.unwrap_or_default();
         let place = if is_for_agent { "an agent" } else { "a node" };
         self.warnings.push(format!("the image {image} is not used: the command runs on {place}, without a container"));
-        let (mut env, mut literal) = (BTreeMap::new(), BTreeMap::new());
+        let mut env = BTreeMap::new();
+        let mut literal = BTreeMap::new();
         let mut unknown = Vec::new();
         for variable in self.take::<Vec<Value>>(CONTAINER, "env")?.unwrap_or_default() {
             let name = variable["name"].as_str().ok_or("env: a variable has no name")?.to_owned();
@@ -360,7 +364,8 @@ fn is_blank(value: &Value) -> bool {
 /// Replaces `$(NAME)` with a known variable's value, and `$$` with `$`, as Kubernetes does. Stops replacing once the
 /// text is too long for a command.
 fn substitute(text: &str, variables: &BTreeMap<String, String>) -> String {
-    let (mut result, mut rest) = (String::new(), text);
+    let mut result = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('$').filter(|_| result.len() <= limits::EXEC_BYTES) {
         let reference = after.strip_prefix('(').and_then(|inside| inside.split_once(')'));
         let known = reference.and_then(|(name, after)| Some((variables.get(name)?.as_str(), after)));

@@ -153,7 +153,8 @@ impl Destination {
             return Ok(());
         }
         output.flush()?;
-        let (left_out, count) = (&translation.left_out, translation.left_out.len());
+        let left_out = &translation.left_out;
+        let count = translation.left_out.len();
         let line = |entry: &LeftOut| format!("\n  {}: {}", entry.source, sanitize(&entry.reason, false));
         let lines: String = left_out.iter().map(line).collect();
         let why = format!("{count} of {} could not be translated{lines}", count + translation.tasks.len());

@@ -353,7 +353,10 @@ impl<'a> Planner<'a> {
         }
         switch_target_kind(&mut spec, new.target.clone());
         match (&mut spec.target, new.target) {
-            (Target::Http(old), Target::Http(new)) => (old.url, old.method) = (new.url, new.method),
+            (Target::Http(old), Target::Http(new)) => {
+                old.url = new.url;
+                old.method = new.method;
+            }
             (Target::Queue(old), Target::Queue(new)) if !is_own => old.name = new.name,
             (Target::Exec(old), Target::Exec(new)) => *old = programs::merged(old, &new),
             _ => {}

@@ -36,8 +36,12 @@ impl List {
         let mut filter = RunFilter::default();
         (filter.since, filter.until) = self.filter.times()?;
         let Filter { task, state, delayed, label, run_label, .. } = self.filter;
-        (filter.task, filter.states, filter.delayed) = (task, state, delayed.then_some(true));
-        (filter.labels, filter.run_labels, filter.page_token) = (label, run_label, self.page_token);
+        filter.task = task;
+        filter.states = state;
+        filter.delayed = delayed.then_some(true);
+        filter.labels = label;
+        filter.run_labels = run_label;
+        filter.page_token = self.page_token;
         let wanted = if self.all { usize::MAX } else { self.limit as usize };
         let mut items = Vec::new();
         // A node ends a page after a bounded scan, so a page may be short or empty.
@@ -98,7 +102,8 @@ pub struct Counts {
 
 impl Counts {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let (minute, day) = (Millis::from_mins(1), Millis::from_days(1));
+        let minute = Millis::from_mins(1);
+        let day = Millis::from_days(1);
         if !(minute..=day).contains(&self.by) || !self.by.0.is_multiple_of(minute.0) {
             return Err(Failure::usage("--by must be a whole number of minutes, from 1m to 1d"));
         }
@@ -113,7 +118,8 @@ impl Counts {
 }
 
 fn describe_counts(minutes: &[RunCounts], by: Millis, clock: &Clock) -> String {
-    let (mut periods, mut total) = (BTreeMap::<Timestamp, [u64; 5]>::new(), [0; 5]);
+    let mut periods = BTreeMap::<Timestamp, [u64; 5]>::new();
+    let mut total = [0; 5];
     for minute in minutes {
         let start = minute.minute.saturating_sub(Millis(minute.minute.as_millis().unsigned_abs() % by.0));
         let period = periods.entry(start).or_default();

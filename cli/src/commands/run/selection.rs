@@ -47,8 +47,8 @@ impl Filter {
     /// Returns the instants of `--since` and `--until`.
     pub fn times(&self) -> Result<(Option<Timestamp>, Option<Timestamp>), Failure> {
         let clock = Clock::utc();
-        let (since, until) =
-            (self.since.map(|since| clock.past(since)), self.until.map(|until| clock.past(clock.end_of(until))));
+        let since = self.since.map(|since| clock.past(since));
+        let until = self.until.map(|until| clock.past(clock.end_of(until)));
         if since.zip(until).is_some_and(|(since, until)| since > until) {
             return Err(Failure::usage("--since is after --until"));
         }
@@ -87,7 +87,9 @@ impl Selection {
         let mut selection = RunSelection::default();
         (selection.since, selection.until) = self.filter.times()?;
         let Filter { task, state, delayed, label, run_label, .. } = self.filter;
-        (selection.task, selection.states, selection.delayed) = (task, state, delayed.then_some(true));
+        selection.task = task;
+        selection.states = state;
+        selection.delayed = delayed.then_some(true);
         (selection.labels, selection.run_labels) = (labels_of(label)?, labels_of(run_label)?);
         if self.dry_run || !self.yes {
             let mut preview = selection.clone();
@@ -108,7 +110,8 @@ impl Selection {
         }
         let mut items = Vec::new();
         let result = action.apply_to_all(client, selection, &mut items).await;
-        let (done, total) = (count_done(&items), items.len() as u64);
+        let done = count_done(&items);
+        let total = items.len() as u64;
         let failed = items.iter().filter(|item| item.code.is_some() && !item.skipped).count() as u64;
         if result.is_ok() || total > 0 {
             print(output, items, &format!("{past} {done} of {}", plural(total, "run")))?;

@@ -62,7 +62,9 @@ impl Backfill {
             Some(from) => {
                 let mut request =
                     BackfillRequest::new(clock.past(from), self.to.map(|to| clock.past(clock.end_of(to))));
-                (request.again, request.failed, request.rate) = (self.again, self.failed, self.rate);
+                request.again = self.again;
+                request.failed = self.failed;
+                request.rate = self.rate;
                 if self.preview {
                     let preview = client.preview_backfill(name, &request).await?;
                     output.warnings(&preview.warnings);
@@ -151,8 +153,10 @@ async fn results(client: &Client, name: &str, backfill: &BackfillView) -> Result
 
 fn describe(backfill: &BackfillView, clock: &Clock) -> String {
     let BackfillView { id, started, rate, deduplicated, left_out, .. } = backfill;
-    let (from, to) = (clock.local(backfill.from), clock.local(backfill.to));
-    let (state, total) = (json_name(backfill.state), plural(backfill.total.into(), "run"));
+    let from = clock.local(backfill.from);
+    let to = clock.local(backfill.to);
+    let state = json_name(backfill.state);
+    let total = plural(backfill.total.into(), "run");
     let mut text = format!("backfill {id} from {from} to {to}: {state}, {started} of {total} started, at {rate}");
     if *deduplicated > 0 {
         text += &format!("\n{deduplicated} deduplicated by the task's dedup key");

@@ -15,12 +15,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Splits tasks or jobs into batches within the limits on their bytes and their number.
 pub fn split<T: serde::Serialize>(tasks: &[T]) -> Vec<&[T]> {
-    let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (index, task) in tasks.iter().enumerate() {
         let encoded = serde_json::to_vec(task).map_or(0, |encoded| encoded.len() + 1);
         if index > start && (bytes + encoded > MAX_BATCH_BYTES || index - start == limits::BATCH_TASKS) {
             batches.push(&tasks[start..index]);
-            (start, bytes) = (index, 0);
+            start = index;
+            bytes = 0;
         }
         bytes += encoded;
     }

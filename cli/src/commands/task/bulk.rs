@@ -205,7 +205,8 @@ async fn delete(client: &Client, name: &str, options: DeleteTask) -> Result<Task
     }
     task.state = TaskStatus::Deleted;
     let TaskView { id, namespace, name, version, state, tally, .. } = task;
-    let (change, fired) = (Change::Deleted, Some(tally.fired > 0));
+    let change = Change::Deleted;
+    let fired = Some(tally.fired > 0);
     Ok(TaskWritten {
         id,
         namespace,
@@ -263,7 +264,10 @@ impl Action {
         let is_reachable = &Cell::new(true);
         let requests = items.iter_mut().take_while(|_| is_reachable.get()).map(|item| async move {
             match self.apply_to_item(client, item).await {
-                Ok(run) => (item.done, item.run) = (true, run),
+                Ok(run) => {
+                    item.done = true;
+                    item.run = run;
+                }
                 Err(error) => {
                     is_reachable.set(is_reachable.get() && error.kind() != ErrorKind::Unreachable);
                     item.error = Some(error.into());

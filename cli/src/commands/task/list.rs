@@ -63,7 +63,9 @@ impl List {
             stale: self.stale,
         };
         let mut filter = TaskFilter::default();
-        (filter.labels, filter.search, filter.failing) = (self.label, self.search, self.failing);
+        filter.labels = self.label;
+        filter.search = self.search;
+        filter.failing = self.failing;
         filter.with_status = self.status || self.failing || !output.is_json();
         // A node ends a page after a bounded scan, so a page of rare matches may be short or empty.
         let is_search = filter.failing || filter.search.is_some() || !filter.labels.is_empty() || self.queue.is_some();

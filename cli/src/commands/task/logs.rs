@@ -86,7 +86,8 @@ pub async fn print_attempt(
 pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut Output) -> Result<(), Failure> {
     let mut run = client.get_run(id).await?;
     let mut attempt = first.or(run.attempts.first().map(|oldest| oldest.number)).unwrap_or(1);
-    let (mut next, mut has_no_output) = (0, true);
+    let mut next = 0;
+    let mut has_no_output = true;
     while attempt <= run.attempt || !run.state.is_finished() {
         let is_past = attempt < run.attempt || run.state.is_finished();
         match client.attempt_logs(id, Some(attempt), next, LONG_POLL_WAIT).await {
@@ -95,12 +96,14 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
                     output.note(&format!("--- attempt {attempt}"));
                 }
                 print_lines(&log, next, output)?;
-                (next, has_no_output) = (log.next, has_no_output && log.items.is_empty());
+                next = log.next;
+                has_no_output = has_no_output && log.items.is_empty();
                 if !log.ended {
                     continue;
                 }
                 note_unreachable(&log, output);
-                (attempt, next) = (attempt + 1, 0);
+                attempt = attempt + 1;
+                next = 0;
             }
             Err(error) if !can_log(&run) => return Err(error.into()),
             // The attempt has logged nothing.
@@ -108,7 +111,8 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
                 if error.code() == Some(Code::LogNotFound.as_str()) && run.queue.as_deref() != Some(EXEC_QUEUE) =>
             {
                 if is_past || run.attempts.iter().any(|ended| ended.number == attempt) {
-                    (attempt, next) = (attempt + 1, 0);
+                    attempt = attempt + 1;
+                    next = 0;
                 } else {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
@@ -116,7 +120,9 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
             // The attempt's node is down or gone.
             Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
                 output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
-                (attempt, next, has_no_output) = (attempt + 1, 0, false);
+                attempt = attempt + 1;
+                next = 0;
+                has_no_output = false;
             }
             Err(error) if error.code() == Some("log_not_found") || error.is_retryable() => {
                 tokio::time::sleep(POLL_INTERVAL).await

@@ -219,7 +219,8 @@ fn schedule(given: &Schedule) -> String {
             let clause = |words: &str, names: &[String]| {
                 if names.is_empty() { String::new() } else { format!(", {words} {}", names.join(" or ")) }
             };
-            let (only, except) = (clause("only in", &rules.only_in), clause("except in", &rules.except_in));
+            let only = clause("only in", &rules.only_in);
+            let except = clause("except in", &rules.except_in);
             let shift = rules.shift.map(|shift| format!(", shift {}", json_name(shift))).unwrap_or_default();
             format!("{}{only}{except}{shift}", schedule(base))
         }

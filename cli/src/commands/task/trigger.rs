@@ -54,9 +54,11 @@ impl Trigger {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let key = self.idempotency_key.unwrap_or_else(random_key);
         let mut options = SubmitOptions::default();
-        (options.idempotency_key, options.idempotency_ttl) = (Some(key), self.idempotency_ttl);
+        options.idempotency_key = Some(key);
+        options.idempotency_ttl = self.idempotency_ttl;
         let mut job = JobRequest::new(self.payload.as_deref().map(parse_payload).transpose()?);
-        (job.priority, job.labels) = (self.priority, self.run_label.into_iter().collect());
+        job.priority = self.priority;
+        job.labels = self.run_label.into_iter().collect();
         job.delay = self.delay;
         let Some(task) = self.tasks.name() else {
             return self
@@ -118,7 +120,9 @@ async fn submit_and_wait(
         && let Ok(run) = wait_for_end(client, triggered.run, left.into()).await
     {
         let error = run.attempts.last().map(|attempt| attempt.error.clone()).filter(|error| !error.is_empty());
-        (triggered.state, triggered.output, triggered.error) = (Some(run.state), run.output, error.or(run.error));
+        triggered.state = Some(run.state);
+        triggered.output = run.output;
+        triggered.error = error.or(run.error);
     }
     Ok(triggered)
 }
@@ -136,7 +140,8 @@ async fn submit_file(
     let (numbers, jobs) = read_jobs(file, &text.map_err(|error| Failure::unreadable(file, &error))?, &key)?;
     let ttl = options.idempotency_ttl.unwrap_or(limits::IDEMPOTENCY_TTL);
     let hint = format!("within {ttl}, repeat the command with --idempotency-key {key} to submit only the rest");
-    let (mut numbers, mut rejected) = (numbers.into_iter(), 0);
+    let mut numbers = numbers.into_iter();
+    let mut rejected = 0;
     for jobs in batch::split(&jobs) {
         let results = client.submit_jobs(task, jobs, &options).await;
         for (mut result, number) in

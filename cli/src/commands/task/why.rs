@@ -38,7 +38,8 @@ impl Why {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let task = client.get_task_with_status(&self.name).await?;
         let clock = Clock::of(&task.spec);
-        let (since, until) = (clock.past(self.since), self.until.map(|until| clock.past(clock.end_of(until))));
+        let since = clock.past(self.since);
+        let until = self.until.map(|until| clock.past(clock.end_of(until)));
         if since > until.unwrap_or(clock.now) {
             return Err(Failure::usage("--since must be in the past, and before --until"));
         }
@@ -104,7 +105,8 @@ impl Summary {
             self.groups.push((outcome, group));
         }
         let group = &mut self.groups[index].1;
-        (group.count, group.last) = (group.count + entry.count, entry.last);
+        group.count = group.count + entry.count;
+        group.last = entry.last;
         let Some(state) = entry.run_state else { return };
         *group.states.entry(state.as_str()).or_default() += 1;
         if matches!(state, RunState::Failed | RunState::TimedOut) {
@@ -293,7 +295,8 @@ impl Report<'_> {
 
     /// Adds the task's changes and pauses and the cluster's outages, oldest first.
     async fn add_events(&mut self) -> Result<(), Failure> {
-        let (client, id) = (self.client, self.task.id.to_string());
+        let client = self.client;
+        let id = self.task.id.to_string();
         let versions = client.list_versions(&id).await?;
         let pauses = client.list_pauses(&id).await?;
         let outages = client.list_outages().await?;
@@ -333,14 +336,17 @@ impl Report<'_> {
             (version, None) => format!("changed to version {version}"),
             (version, Some(earlier)) => format!("rolled back to version {earlier}, as version {version},"),
         };
-        let (by, at, reason) = (by(info.by.as_deref()), self.clock.prose(info.at), reason(info.reason.as_deref()));
+        let by = by(info.by.as_deref());
+        let at = self.clock.prose(info.at);
+        let reason = reason(info.reason.as_deref());
         // A creation after the range explains why nothing was due in it.
         let is_relevant = self.overlaps(info.at, info.at) || (info.version == 1 && info.at >= self.since);
         is_relevant.then(|| (info.at, format!("It was {what}{by} at {at}{reason}.")))
     }
 
     fn describe_pause(&self, pause: &PauseView) -> Option<(Timestamp, String)> {
-        let (who, at) = (by(pause.paused_by.as_deref()), self.clock.prose(pause.paused_at));
+        let who = by(pause.paused_by.as_deref());
+        let at = self.clock.prose(pause.paused_at);
         let end = pause.resumed_at.map_or_else(String::new, |resumed| {
             format!(", and resumed{} at {}", by(pause.resumed_by.as_deref()), self.clock.prose(resumed))
         });
@@ -350,7 +356,8 @@ impl Report<'_> {
     }
 
     fn describe_outage(&self, outage: &Outage) -> Option<(Timestamp, String)> {
-        let (from, until) = (self.clock.prose(outage.from), self.clock.prose(outage.until));
+        let from = self.clock.prose(outage.from);
+        let until = self.clock.prose(outage.until);
         let length = rounded(outage.until.since(outage.from));
         let sentence = format!("The cluster was down for up to {length}, between {from} and {until}.");
         let is_relevant = self.overlaps(outage.from, outage.until) && outage.until > self.task.created_at;
@@ -359,7 +366,8 @@ impl Report<'_> {
 
     /// Adds the latest results and what happens next.
     fn add_outlook(&mut self) {
-        let (task, clock) = (self.task, &self.clock);
+        let task = self.task;
+        let clock = &self.clock;
         if let Some(status) = &task.status
             && let Some((state, at)) = status.last_result.zip(status.last_finished_at)
         {

@@ -179,7 +179,8 @@ fn read_entry(value: Text<'_>) -> Result<Entry, FieldError> {
     // Unlike a task's, these paths may be relative.
     let mut absolute = ExecTarget { cwd: None, ..exec.clone() };
     absolute.argv.iter_mut().take(1).filter(|program| !program.is_empty()).for_each(|program| *program = "/a".into());
-    let (spec, now) = (TaskSpec::new(Vec::new(), Target::Exec(absolute)), Timestamp::from_jiff(jiff::Timestamp::now()));
+    let spec = TaskSpec::new(Vec::new(), Target::Exec(absolute));
+    let now = Timestamp::from_jiff(jiff::Timestamp::now());
     match campanile_server::check_definition("task", &spec, now) {
         Ok(()) => Ok(Entry { exec, inherit: own.inherit, keep_processes: own.keep_processes }),
         Err(why) => fail(why.field.unwrap_or_default().trim_start_matches("target.exec."), &why.message),

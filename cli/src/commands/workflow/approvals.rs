@@ -19,7 +19,8 @@ pub struct Approvals {
 
 impl Approvals {
     pub async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let (mut approvals, mut token) = (Vec::new(), None);
+        let mut approvals = Vec::new();
+        let mut token = None;
         loop {
             let page = client.list_approvals(self.task.as_deref(), token.as_deref()).await?;
             approvals.extend(page.items);

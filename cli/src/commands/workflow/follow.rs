@@ -33,7 +33,9 @@ pub async fn follow(
     wanted: RunState,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (mut previous, mut printed, mut interval) = (None, Printed::default(), MIN_POLL_INTERVAL);
+    let mut previous = None;
+    let mut printed = Printed::default();
+    let mut interval = MIN_POLL_INTERVAL;
     loop {
         let (progress, read_time) = read_with_retries(client, id, step, output).await?;
         let run = &progress.run;
@@ -69,7 +71,8 @@ async fn read_with_retries(
     step: Option<&str>,
     output: &mut Output,
 ) -> Result<(Progress, Duration), Failure> {
-    let (first_try, mut is_reported) = (Instant::now(), false);
+    let first_try = Instant::now();
+    let mut is_reported = false;
     loop {
         let start = Instant::now();
         match Progress::read(client, id, step).await {

@@ -144,7 +144,8 @@ impl<'a, T> Step<'a, T> {
         });
         let mut step = Self::new(name, "wait", input);
         let wait = step.asked.report.signal.insert(SignalWait::default());
-        (wait.prompt, wait.name) = (prompt, signal);
+        wait.prompt = prompt;
+        wait.name = signal;
         step.asked.report.timeout = timeout.map(Into::into);
         step.asked.report.payload = data.and_then(Result::ok);
         step

@@ -94,7 +94,8 @@ impl StreamReader {
         let offset =
             delivery.properties.headers().as_ref().and_then(|headers| headers.inner().get(OFFSET)?.as_long_long_int());
         let offset = offset.ok_or("the broker takes the queue for a stream, but sends no offsets")? as u64;
-        (self.unacknowledged, self.confirm_by) = (Some(delivery.delivery_tag), None);
+        self.unacknowledged = Some(delivery.delivery_tag);
+        self.confirm_by = None;
         let message = message_of(delivery);
         let hash =
             xxhash_rust::xxh3::xxh3_64(&[message.id.as_deref().unwrap_or_default().as_bytes(), &message.body].concat());
@@ -111,7 +112,8 @@ impl StreamReader {
             }
             _ => {}
         }
-        (self.next, self.last) = (Some(offset + 1), Some(hash));
+        self.next = Some(offset + 1);
+        self.last = Some(hash);
         Ok(Some(Message {
             id: message.id.or_else(|| Some(format!("{}-{offset}-{hash:x}", self.link.queue))),
             ..message

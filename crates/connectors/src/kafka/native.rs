@@ -27,7 +27,8 @@ pub fn topic_id<C: ClientContext>(client: &Client<C>, broker: i32, topic: &str, 
         c::rd_kafka_queue_destroy(queue);
         event.as_ref()?;
         let read = || {
-            let (result, mut count) = (c::rd_kafka_event_DescribeTopics_result(event).as_ref()?, 0);
+            let result = c::rd_kafka_event_DescribeTopics_result(event).as_ref()?;
+            let mut count = 0;
             let descriptions = c::rd_kafka_DescribeTopics_result_topics(result, &mut count);
             let description = (count == 1).then(|| *descriptions)?;
             c::rd_kafka_TopicDescription_error(description).is_null().then_some(())?;
@@ -45,7 +46,8 @@ pub fn topic_id<C: ClientContext>(client: &Client<C>, broker: i32, topic: &str, 
 /// a reader of committed records can ask for, it counts what lies behind an open transaction.
 pub fn high_watermark<C: ClientContext>(client: &Client<C>, topic: &str, partition: i32) -> i64 {
     let Ok(topic) = CString::new(topic) else { return -1 };
-    let (mut low, mut high) = (-1, -1);
+    let mut low = -1;
+    let mut high = -1;
     // SAFETY: the client, the name and both numbers outlive the call, which only reads the client's memory.
     unsafe { c::rd_kafka_get_watermark_offsets(client.native_ptr(), topic.as_ptr(), partition, &mut low, &mut high) };
     high

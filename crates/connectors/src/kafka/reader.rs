@@ -41,7 +41,8 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
         identity::check_readable(&subscription.broker, &name, &topic)?;
         let mut seeks = subscription.seeks;
         let mut is_first_start = subscription.position.is_none();
-        let (mut next, mut gaps) = (BTreeMap::new(), Vec::new());
+        let mut next = BTreeMap::new();
+        let mut gaps = Vec::new();
         let mut id = topic.id.clone();
         let mut fingerprints = Fingerprints::new();
         let mut unchecked_at = None;
@@ -147,11 +148,14 @@ impl From<BorrowedMessage<'_>> for Record {
         let header = |all, index| catch_unwind(AssertUnwindSafe(|| BorrowedHeaders::try_get(all, index))).ok()?;
         let headers = record.headers().into_iter().flat_map(|all| (0..all.count()).map(move |at| header(all, at)));
         let headers: Vec<_> = headers.flatten().filter_map(text).collect();
-        let (topic, partition, offset) = (record.topic().to_owned(), record.partition(), record.offset());
+        let topic = record.topic().to_owned();
+        let partition = record.partition();
+        let offset = record.offset();
         let place = || format!("{topic}-{partition}-{offset}-{}", record.timestamp().to_millis().unwrap_or_default());
         let id = headers.iter().find(|(name, id)| name == ID_HEADER && !id.is_empty());
         let id = Some(id.map_or_else(place, |(_, id)| id.clone()));
-        let (key, is_tombstone) = (record.key().map(<[u8]>::to_vec), record.payload().is_none());
+        let key = record.key().map(<[u8]>::to_vec);
+        let is_tombstone = record.payload().is_none();
         let sent_at = record.timestamp().to_millis().map(Timestamp::from_millis);
         let body = record.payload().unwrap_or_default().to_vec();
         Self {
@@ -277,7 +281,9 @@ impl Reader for KafkaReader {
                 )?)?;
             }
             if self.check.is_none() && self.checks.is_due() {
-                let (client, broker, name) = (self.client.get(), self.broker.clone(), self.name.clone());
+                let client = self.client.get();
+                let broker = self.broker.clone();
+                let name = self.name.clone();
                 let mut unchecked = self.fingerprints.clone();
                 unchecked.retain(|id, _| self.partitions.get(id).is_some_and(|offsets| !offsets.is_assigned));
                 self.checked_at = Instant::now();

@@ -90,7 +90,8 @@ pub async fn subscribe(subscription: Subscription) -> Result<Box<dyn Reader>, St
     reader.skip_to(info.state.first_sequence);
     reader.is_caught_up = reader.lag == 0;
     // Such a limit leaves holes among the other subjects, which cannot be told from their messages.
-    let (limit, is_literal) = (info.config.max_messages_per_subject, !reader.source.topic.contains(['*', '>']));
+    let limit = info.config.max_messages_per_subject;
+    let is_literal = !reader.source.topic.contains(['*', '>']);
     if is_literal && !selects_all && start.continues.is_some() && (1..=reader.lag as i64).contains(&limit) {
         let detail =
             format!("the stream keeps only {limit} messages of the subject, and may have discarded unread ones");
@@ -184,12 +185,14 @@ impl NatsReader {
             return Err(MESSAGES_LOST.to_owned());
         }
         let info = self.consumer.info().await.map_err(cannot("find the stream or its consumer"))?;
-        (self.sent, self.lag) = (info.delivered.consumer_sequence, info.num_pending);
+        self.sent = info.delivered.consumer_sequence;
+        self.lag = info.num_pending;
         // The consumer has had an idle wait to notice the messages up to that end.
         let is_done = self.lag == 0 && self.sent == self.received;
         if let Some((end, time)) = self.end.filter(|(end, _)| is_done && *end >= self.next) {
             self.skip_to(end + 1);
-            (self.last, self.is_caught_up) = (self.last.max(time), true);
+            self.last = self.last.max(time);
+            self.is_caught_up = true;
         }
         let state = &self.stream.info().await.map_err(cannot("find the stream"))?.state;
         self.end = Some((state.last_sequence, nanos(state.last_timestamp)));
@@ -211,8 +214,11 @@ impl Reader for NatsReader {
                 return Err(MESSAGES_LOST.to_owned());
             }
             self.skip_to(info.stream_sequence);
-            (self.received, self.next, self.lag) = (info.consumer_sequence, info.stream_sequence + 1, info.pending);
-            (self.last, self.is_caught_up) = (nanos(info.published), info.pending == 0);
+            self.received = info.consumer_sequence;
+            self.next = info.stream_sequence + 1;
+            self.lag = info.pending;
+            self.last = nanos(info.published);
+            self.is_caught_up = info.pending == 0;
             let place =
                 || format!("{}-{}-{}", info.stream, info.stream_sequence, info.published.unix_timestamp_nanos());
             let id = message.headers.as_ref().and_then(|headers| headers.get(ID_HEADER));

@@ -42,7 +42,8 @@ pub fn selects_all(pattern: &str, config: &stream::Config) -> bool {
 }
 
 fn covers(pattern: &str, subject: &str) -> bool {
-    let (mut pattern, mut subject) = (pattern.split('.'), subject.split('.'));
+    let mut pattern = pattern.split('.');
+    let mut subject = subject.split('.');
     loop {
         match (pattern.next(), subject.next()) {
             (None, None) | (Some(">"), Some(_)) => return true,
@@ -100,7 +101,8 @@ pub async fn time_of(stream: &Stream, sequence: u64) -> Result<Option<u64>, Stri
 }
 
 pub async fn start(stream: &Stream, subscription: &Subscription) -> Result<Start, String> {
-    let (info, seek) = (stream.cached_info(), subscription.seeks.last().copied().unwrap_or_default());
+    let info = stream.cached_info();
+    let seek = subscription.seeks.last().copied().unwrap_or_default();
     let state = &info.state;
     if let Some(time) = seek.time {
         let at = u64::try_from(time.as_millis()).unwrap_or_default().saturating_mul(1_000_000);
@@ -141,9 +143,12 @@ async fn at_sequence(stream: &Stream, next: u64) -> Result<Start, String> {
 }
 
 async fn resume(stream: &Stream, position: &SourcePosition) -> Result<Start, String> {
-    let (info, next) = (stream.cached_info(), next_of(position).max(1));
-    let (state, name) = (&info.state, &info.config.name);
-    let (is_same, is_in_range) = (position.stream == identity(info), next <= state.last_sequence + 1);
+    let info = stream.cached_info();
+    let next = next_of(position).max(1);
+    let state = &info.state;
+    let name = &info.config.name;
+    let is_same = position.stream == identity(info);
+    let is_in_range = next <= state.last_sequence + 1;
     let continued = |start| Start { continues: Some(next), ..start };
     let Some(last) = position.last else {
         // The position is from below level 17.

@@ -40,7 +40,8 @@ impl AlertRuleView {
         let AlertRule { spec, firing, unsent, sending, .. } = rule;
         let full = || format!("the rule is full: it has {firing} alerts, and further ones get no notification");
         let error = sending.error.or_else(|| (firing >= crate::limits::ALERTS_FIRING).then(full));
-        let (alerts, unsent) = (alerts.into_iter().map(Into::into).collect(), unsent.end - unsent.start);
+        let alerts = alerts.into_iter().map(Into::into).collect();
+        let unsent = unsent.end - unsent.start;
         Self { name, spec, firing, alerts, silenced_until, unsent, error, given_up: sending.given_up }
     }
 }

@@ -98,7 +98,8 @@ impl SourceView {
             (.., None) => SourceState::Starting,
             (.., Some(_)) => SourceState::Reading,
         };
-        let (node, partitions) = (holder.owner, position.unwrap_or_default().partitions);
+        let node = holder.owner;
+        let partitions = position.unwrap_or_default().partitions;
         let (error, failing_since) = error.unzip();
         Self {
             name,

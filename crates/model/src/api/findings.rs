@@ -60,7 +60,8 @@ pub struct ResumeItem {
 impl ResumeItem {
     #[doc(hidden)]
     pub fn new(action: ResumeAction, task: &crate::TaskState, first: Timestamp, detail: &str) -> Self {
-        let (namespace, task) = (task.namespace.clone(), task.display_name());
+        let namespace = task.namespace.clone();
+        let task = task.display_name();
         Self { action, namespace, task, count: 0, first, run: None, detail: detail.to_owned() }
     }
 }

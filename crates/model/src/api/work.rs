@@ -251,7 +251,8 @@ pub struct BeatenRun {
 
 impl BeatenRun {
     pub fn refused(run: RunId, code: Code, reason: String) -> Self {
-        let (code, reason) = (Some(code.as_str().to_owned()), Some(reason));
+        let code = Some(code.as_str().to_owned());
+        let reason = Some(reason);
         Self { run, state: Holding::Refused, expires_in: None, stop_now: false, reason, code }
     }
 

@@ -93,7 +93,8 @@ impl Command {
             Self::MoveRun { namespace, run } => ("move_run", Write, namespace, run.to_string()),
             Self::RetryNow { namespace, run } => ("retry_run_now", Run, namespace, run.to_string()),
             Self::Workflow(command) => {
-                let (namespace, run) = (&command.namespace, command.run);
+                let namespace = &command.namespace;
+                let run = command.run;
                 match &command.action {
                     WorkflowAction::Pause => ("pause_run", Run, namespace, run.to_string()),
                     WorkflowAction::Resume => ("resume_run", Run, namespace, run.to_string()),
@@ -294,7 +295,8 @@ mod tests {
         let extra_rights = |target: Target, callback: Option<HttpTarget>| {
             let task = TaskName { namespace: "a".into(), name: "b".into() };
             let spec = TaskSpec { callback, ..TaskSpec::plain(Vec::new(), target) };
-            let (mode, begins) = (PutMode::Create, TaskStatus::Active);
+            let mode = PutMode::Create;
+            let begins = TaskStatus::Active;
             let put = PutTask {
                 task,
                 spec,

@@ -53,7 +53,8 @@ mod tests {
 
     /// Counts the runs that follow a run of task 0. `matched` gives the tasks that react to a task.
     fn runs(matched: impl Fn(u64) -> Vec<u64>) -> usize {
-        let (mut events, mut runs) = (vec![(0, EventChain::default().after(TaskId(0)), 1)], 0);
+        let mut events = vec![(0, EventChain::default().after(TaskId(0)), 1)];
+        let mut runs = 0;
         while let Some((about, chain, depth)) = events.pop() {
             let tasks: Vec<_> = matched(about).into_iter().map(TaskId).collect();
             for task in &tasks {

@@ -83,7 +83,8 @@ impl Fixtures {
 
 /// Returns the names of all [`Versioned`] types in the sources under these directories.
 pub fn types_in(folders: &[&str]) -> BTreeSet<String> {
-    let (mut pending, mut types) = (folders.iter().map(PathBuf::from).collect::<Vec<_>>(), BTreeSet::new());
+    let mut pending = folders.iter().map(PathBuf::from).collect::<Vec<_>>();
+    let mut types = BTreeSet::new();
     while let Some(path) = pending.pop() {
         if path.extension().is_some_and(|extension| extension == "rs") {
             let source = std::fs::read_to_string(&path).expect("a source can be read");

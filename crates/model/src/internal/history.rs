@@ -59,7 +59,10 @@ impl Results {
     pub fn record(&mut self, run: RunId, state: RunState, at: Timestamp) {
         self.last = Some((run, state, at));
         match state {
-            RunState::Succeeded => (self.last_success, self.failures) = (Some(at), 0),
+            RunState::Succeeded => {
+                self.last_success = Some(at);
+                self.failures = 0;
+            }
             RunState::Cancelled => {}
             _ => self.failures = self.failures.saturating_add(1),
         }

@@ -60,7 +60,8 @@ pub struct TimedRows {
 
 impl TimedRows {
     pub fn add(&mut self, at: Timestamp) {
-        (self.count, self.first) = (self.count + 1, Some(self.first.map_or(at, |first| first.min(at))));
+        self.count = self.count + 1;
+        self.first = Some(self.first.map_or(at, |first| first.min(at)));
     }
 
     pub fn remove(&mut self) {

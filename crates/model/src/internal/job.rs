@@ -167,7 +167,8 @@ pub struct PartRecords {
 impl RunDetails {
     /// Makes a new run send a piece of work again, if that has an id. Any doubt about it stays.
     pub fn resend(&mut self, work: &crate::WorkRecord) {
-        (self.work_id, self.work_state) = (work.id, work.is_in_doubt().then_some(work.state));
+        self.work_id = work.id;
+        self.work_state = work.is_in_doubt().then_some(work.state);
         self.has_job_doubt = work.is_in_doubt();
     }
 
@@ -221,7 +222,8 @@ impl DelayedJob {
     }
 
     pub fn details(&self) -> RunDetails {
-        let (priority, labels) = (self.priority, self.labels.clone());
+        let priority = self.priority;
+        let labels = self.labels.clone();
         RunDetails { priority, labels, submitted_at: Some(self.submitted_at), ..RunDetails::default() }
     }
 

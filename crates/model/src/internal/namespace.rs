@@ -164,13 +164,15 @@ impl Quota {
 
     /// Returns an error message if the payload exceeds the quota of the namespace `name`.
     pub fn payload_error(self, name: &str, payload: Option<&Json>) -> Option<String> {
-        let (length, allowed) = (payload?.len(), self.payload_bytes?);
+        let length = payload?.len();
+        let allowed = self.payload_bytes?;
         let is_too_long = length > allowed as usize;
         is_too_long.then(|| format!("the payload has {length} bytes, and namespace {name:?} allows {allowed}"))
     }
 
     fn extension(&self) -> QuotaExtension {
-        let (of_events, of_jobs) = (Marked(self.of_events()), Marked(self.of_jobs()));
+        let of_events = Marked(self.of_events());
+        let of_jobs = Marked(self.of_jobs());
         (self.payload_bytes, of_events, self.requests_per_second, of_jobs, self.webhooks_in_flight)
     }
 
@@ -270,7 +272,8 @@ mod tests {
     #[test]
     fn a_quota_without_new_fields_keeps_its_old_encoding() {
         let quota = Quota { tasks: Some(7), live_runs: Some(9), ..Quota::default() };
-        let (mut new, mut old) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut old = Vec::new();
         codec::encode_body(&quota, &mut new);
         codec::encode_body(&(Some(7_u64), Some(9_u64)), &mut old);
         assert_eq!(new, old);

@@ -202,7 +202,9 @@ extended_layout! { AlertReceiver, [url, format, headers], [other_urls, body, gro
 
 impl AlertReceiver {
     pub fn new(url: impl Into<String>, format: AlertFormat) -> Self {
-        let (url, headers, other_urls) = (url.into(), BTreeMap::new(), Vec::new());
+        let url = url.into();
+        let headers = BTreeMap::new();
+        let other_urls = Vec::new();
         Self { url, format, headers, other_urls, body: None, group: None, rate: None, mail: None }
     }
 

@@ -226,7 +226,8 @@ extended_layout! { SourceSpec, [broker, topic, start, kind, content_type, paused
 
 impl SourceSpec {
     pub fn new(broker: impl Into<String>, topic: impl Into<String>) -> Self {
-        let (broker, topic) = (broker.into(), topic.into());
+        let broker = broker.into();
+        let topic = topic.into();
         Self {
             broker,
             topic,
@@ -260,7 +261,8 @@ impl SourceSpec {
 
 /// Returns whether some subject of NATS matches both patterns.
 fn subjects_overlap(first: &str, second: &str) -> bool {
-    let (mut first, mut second) = (first.split('.'), second.split('.'));
+    let mut first = first.split('.');
+    let mut second = second.split('.');
     loop {
         match (first.next(), second.next()) {
             (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,

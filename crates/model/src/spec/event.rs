@@ -45,7 +45,9 @@ const TEXT_ATTRIBUTES: [&str; 4] = ["subject", "time", "datacontenttype", "datas
 impl CloudEvent {
     /// Creates an event without data.
     pub fn new(kind: impl Into<String>, source: impl Into<String>, id: impl Into<String>) -> Self {
-        let (id, source, kind) = (id.into(), source.into(), kind.into());
+        let id = id.into();
+        let source = source.into();
+        let kind = kind.into();
         Self { id, source, kind, attributes: BTreeMap::new(), data: None, is_base64: false }
     }
 
@@ -150,7 +152,9 @@ impl CloudEvent {
     /// names. Values are percent-encoded where they are not printable ASCII.
     #[doc(hidden)]
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let (id, source, kind) = (Some(self.id.clone()), Some(self.source.clone()), Some(self.kind.clone()));
+        let id = Some(self.id.clone());
+        let source = Some(self.source.clone());
+        let kind = Some(self.kind.clone());
         let fields = [
             ("campanile-event-id", id),
             ("campanile-event-source", source),

@@ -145,7 +145,8 @@ pub struct RunContext {
 impl Encode for RunContext {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { concurrency, breaker, rate, dedup, fair, trace, inherited, cause } = self;
-        let (fair, trace) = (Extended(fair, cause.as_ref()), Extended(trace, inherited.as_ref()));
+        let fair = Extended(fair, cause.as_ref());
+        let trace = Extended(trace, inherited.as_ref());
         (concurrency, Marked(breaker.as_ref()), rate, dedup, fair, trace).encode(encoder)
     }
 }
@@ -258,7 +259,8 @@ impl RunPolicy {
         if flow == Self::default() {
             return None;
         }
-        (flow.deadline, flow.priority) = (spec.deadline, spec.priority);
+        flow.deadline = spec.deadline;
+        flow.priority = spec.priority;
         Some(Box::new(flow))
     }
 

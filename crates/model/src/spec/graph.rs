@@ -34,7 +34,8 @@ impl<'a> Graph<'a> {
                 return Err(reject(step, "", format!("two steps are named {name:?}")));
             }
         }
-        let (mut needs, mut successors) = (vec![Vec::new(); names.len()], vec![Vec::new(); names.len()]);
+        let mut needs = vec![Vec::new(); names.len()];
+        let mut successors = vec![Vec::new(); names.len()];
         for (step, (name, definition)) in workflow.all_steps().enumerate() {
             for (position, need) in definition.needs.iter().enumerate() {
                 let problem = match numbers.get(need.as_str()).copied() {
@@ -82,7 +83,8 @@ fn sort(needs: &[Vec<usize>], successors: &[Vec<usize>]) -> Result<Vec<usize>, V
     }
     let Some(mut step) = unmet.iter().position(|count| *count > 0) else { return Ok(order) };
     // Every step that is left needs another that is left, so following the needs must lead into a cycle.
-    let (mut path, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut path = Vec::new();
+    let mut positions = BTreeMap::new();
     while !positions.contains_key(&step) {
         positions.insert(step, path.len());
         path.push(step);

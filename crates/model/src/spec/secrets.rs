@@ -97,7 +97,8 @@ pub fn reference(text: &str) -> Option<&str> {
 /// Splits a text into literal parts and placeholders. A placeholder that refers to a secret is paired with the secret's
 /// name.
 pub fn parts(text: &str) -> Vec<(&str, Option<&str>)> {
-    let (mut parts, mut rest) = (Vec::new(), text);
+    let mut parts = Vec::new();
+    let mut rest = text;
     while let Some(begin) = rest.find("{{") {
         let Some(length) = rest[begin..].find("}}").map(|end| end + 2) else { break };
         let placeholder = &rest[begin..begin + length];

@@ -543,7 +543,8 @@ mod tests {
             assert_eq!(decode_body::<HttpTarget>("webhook", &bytes).unwrap(), target);
             bytes
         };
-        let (plain, follows) = (encoded(false, false), encoded(true, false));
+        let plain = encoded(false, false);
+        let follows = encoded(true, false);
         // The encoding of builds without `reach_denied`: the extension marker, the base fields, and `true`.
         assert_eq!(follows, [&[255][..], &plain, &[1]].concat());
         assert_eq!([encoded(false, true).len(), encoded(true, true).len()], [plain.len() + 4; 2]);

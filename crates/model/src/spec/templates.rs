@@ -176,7 +176,8 @@ pub fn values(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>) -> Value
 }
 
 fn render(template: &str, values: &Value) -> Result<String, String> {
-    let (mut text, mut rest) = (String::new(), template);
+    let mut text = String::new();
+    let mut rest = template;
     while let Some((before, inside)) = rest.split_once("{{") {
         let (path, after) = inside.split_once("}}").ok_or("a placeholder has no closing }}")?;
         text.push_str(before);
@@ -199,7 +200,8 @@ pub fn lookup(path: &str, values: &Value) -> Result<String, String> {
 
 /// Converts a path to an RFC 6901 JSON pointer: `labels."a.example/team"` becomes `/labels/a.example~1team`.
 fn pointer(path: &str) -> String {
-    let (mut pointer, mut is_quoted) = ("/".to_owned(), false);
+    let mut pointer = "/".to_owned();
+    let mut is_quoted = false;
     for c in path.chars() {
         match c {
             '"' => is_quoted = !is_quoted,

@@ -94,7 +94,8 @@ impl Cgroups {
     /// Records that a program runs without a cgroup. Only the first failure is reported to the node.
     pub fn record_failure(&mut self, error: &io::Error) {
         if !self.has_failed {
-            (self.has_failed, self.needs_report) = (true, true);
+            self.has_failed = true;
+            self.needs_report = true;
             self.isolation.caveat = Some(format!("a command ran without a cgroup: {error}"));
         }
     }
@@ -204,7 +205,8 @@ fn find_node_cgroup(cgroup: &str, mounts: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let (mount, kind) = line.split_once(" - ")?;
         let mut fields = mount.split(' ').skip(3).map(unescape);
-        let (root, point) = (fields.next()?, fields.next()?);
+        let root = fields.next()?;
+        let point = fields.next()?;
         let relative = cgroup.strip_prefix(root).ok()?;
         // A cgroup outside the container is not visible from inside.
         let is_visible = relative.components().all(|part| part != Component::ParentDir);
@@ -254,7 +256,8 @@ fn is_delegated(cgroup: &Path) -> bool {
     // unit's cgroup to the unit's user only if it is delegated. A user manager's cgroups always belong to the user, so
     // they prove nothing.
     let is_owned = || {
-        let (owner, user) = (fs::metadata(cgroup).map(|cgroup| cgroup.uid()), Uid::effective());
+        let owner = fs::metadata(cgroup).map(|cgroup| cgroup.uid());
+        let user = Uid::effective();
         let in_user_manager = cgroup.to_string_lossy().contains("/user@");
         !user.is_root() && !in_user_manager && owner.is_ok_and(|owner| owner == user.as_raw())
     };
@@ -279,7 +282,8 @@ fn pid_namespace() -> Option<u64> {
 fn is_stale(name: &str) -> bool {
     let Some(runner) = name.strip_prefix(RUNNER_PREFIX) else { return false };
     let mut parts = runner.split('-').map(|part| part.parse::<u64>().ok());
-    let (namespace, process) = (parts.next().flatten(), parts.next().flatten());
+    let namespace = parts.next().flatten();
+    let process = parts.next().flatten();
     let process = process.and_then(|process| i32::try_from(process).ok());
     // A runner in another PID namespace may still be alive, and cannot be checked from here.
     namespace.is_some()
@@ -341,8 +345,10 @@ mod tests {
                 42 32 0:39 {root} {point} rw,relatime shared:9 - cgroup2 cgroup2 rw\n"
             )
         };
-        let (usual, hybrid) = (mounted("/", "/sys/fs/cgroup"), mounted("/", "/sys/fs/cgroup/unified"));
-        let (in_docker, escaped) = (mounted("/docker/1f", "/sys/fs/cgroup"), mounted("/a\\134x2db", "/my\\040groups"));
+        let usual = mounted("/", "/sys/fs/cgroup");
+        let hybrid = mounted("/", "/sys/fs/cgroup/unified");
+        let in_docker = mounted("/docker/1f", "/sys/fs/cgroup");
+        let escaped = mounted("/a\\134x2db", "/my\\040groups");
         for (cgroup, mounts, expected) in [
             ("0::/\n", &usual, Some("/sys/fs/cgroup")),
             ("0::/system.slice/a.service\n", &usual, Some("/sys/fs/cgroup/system.slice/a.service")),
@@ -404,7 +410,8 @@ mod tests {
     #[test]
     fn only_cgroups_of_dead_runners_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (namespace, own) = (pid_namespace().unwrap(), identity(getpid().as_raw()).unwrap());
+        let namespace = pid_namespace().unwrap();
+        let own = identity(getpid().as_raw()).unwrap();
         let names = [
             (format!("{RUNNER_PREFIX}{own}"), true),
             // The same PID, since reused by another process.

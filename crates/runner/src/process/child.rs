@@ -371,7 +371,9 @@ pub fn reset_sigchld() -> io::Result<()> {
 /// output and error and of its control socket.
 fn spawn(program: &Program, rules: &Rules, allows_setuid: bool) -> io::Result<(Pid, [File; 4])> {
     let pipe = || pipe2(OFlag::O_CLOEXEC);
-    let ((child_stdin, input), (output, child_stdout), (error, child_stderr)) = (pipe()?, pipe()?, pipe()?);
+    let (child_stdin, input) = pipe()?;
+    let (output, child_stdout) = pipe()?;
+    let (error, child_stderr) = pipe()?;
     // Opening /dev/stderr opens the pipe again, which its mode would forbid to a command that runs as another user. Only
     // processes that may inspect the holder of a pipe can reach it.
     for pipe in [&child_stdin, &child_stdout, &child_stderr] {

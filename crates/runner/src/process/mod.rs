@@ -237,7 +237,8 @@ impl Runner {
         for (id, child) in &mut self.running {
             child.enforce_deadlines(now, || self.orphans.of_program(*id));
         }
-        let (orphans, mut ended) = (self.orphans.kill(&self.running, &self.watchdog), Vec::new());
+        let orphans = self.orphans.kill(&self.running, &self.watchdog);
+        let mut ended = Vec::new();
         for (id, child) in &mut self.running {
             child.write_input();
             if has_capacity {
@@ -265,7 +266,8 @@ impl Runner {
     /// Waits for the node, a program or the next deadline, whichever comes first.
     fn wait(&mut self) -> io::Result<()> {
         // Use the time of the last check, so that a deadline that has passed since then fires at once.
-        let (now, readable) = (self.checked_at, PollFlags::POLLIN);
+        let now = self.checked_at;
+        let readable = PollFlags::POLLIN;
         let first_expiry = self.running.values().filter_map(|child| child.lease_deadline(now)).min();
         let heartbeat_at = self.watchdog.heartbeat(now, first_expiry);
         let mut fds = vec![PollFd::new(self.signals.as_fd(), readable), PollFd::new(self.alarm.as_fd(), readable)];

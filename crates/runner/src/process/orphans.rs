@@ -33,7 +33,8 @@ impl Orphans {
             return with_orphans;
         }
         let main_processes: BTreeMap<Pid, u64> = running.iter().map(|(id, child)| (child.pid, *id)).collect();
-        let (mut in_cgroups, mut lookups) = (None, 0);
+        let mut in_cgroups = None;
+        let mut lookups = 0;
         let is_any_over = running.values().any(Child::is_past_grace);
         let children = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
         let children = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);

@@ -77,7 +77,8 @@ pub fn check_paths(exec: &ExecTarget, allowed: &Allowed) -> Option<String> {
 /// Returns the program's path without resolving its last component, if that path is allowed too. Some programs depend
 /// on the name that they are called by: `pg_dump` is a link to `pg_wrapper`.
 fn allowed_link_path(program: &Path, rules: &Rules) -> Option<PathBuf> {
-    let (parent, name) = (program.parent()?.canonicalize().ok()?, program.file_name()?);
+    let parent = program.parent()?.canonicalize().ok()?;
+    let name = program.file_name()?;
     let is_allowed = |allowed: &String| {
         let (dir, name_pattern) = allowed.rsplit_once('/').unwrap_or_default();
         let name_matches =

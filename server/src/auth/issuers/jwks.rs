@@ -150,8 +150,10 @@ mod tests {
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let keys = format!("http://{}/keys", listener.local_addr().unwrap());
         let [(old, first), (new, second)] = ["k1", "k2"].map(es256);
-        let (key_set, fetch_count) = (Arc::new(Mutex::new(first)), Arc::new(AtomicUsize::new(0)));
-        let (served_set, counts) = (key_set.clone(), fetch_count.clone());
+        let key_set = Arc::new(Mutex::new(first));
+        let fetch_count = Arc::new(AtomicUsize::new(0));
+        let served_set = key_set.clone();
+        let counts = fetch_count.clone();
         seam::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();

@@ -111,7 +111,8 @@ impl SingleSignOn {
     pub fn providers(&self) -> Vec<SignInProvider> {
         let describe = |name: &String, settings: &SignInConfig| {
             let mut provider = SignInProvider::default();
-            (provider.name, provider.caller_prefix) = (name.clone(), caller_prefix(name));
+            provider.name = name.clone();
+            provider.caller_prefix = caller_prefix(name);
             provider.sign_out_url.clone_from(&settings.sign_out_url);
             provider
         };
@@ -153,7 +154,8 @@ impl SingleSignOn {
         let query = form(own.into_iter().chain(more.filter(|(name, _)| *name != "scope")));
         let endpoint = &provider.metadata.authorization_endpoint;
         let url = format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' });
-        let (provider, until) = (request.provider.clone(), now.saturating_add(limits::SIGN_IN_WITHIN));
+        let provider = request.provider.clone();
+        let until = now.saturating_add(limits::SIGN_IN_WITHIN);
         Ok((PendingSignIn { provider, state, nonce, verifier, return_to: request.return_to.clone(), until }, url))
     }
 

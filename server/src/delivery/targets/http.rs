@@ -487,7 +487,8 @@ mod tests {
     }
 
     fn attempt(run: Run, spec: TaskSpec, ends_by: Option<Instant>) -> Attempt {
-        let (spec, starts_by) = (Arc::new(spec), None);
+        let spec = Arc::new(spec);
+        let starts_by = None;
         Attempt { run, spec, task_name: "a".into(), namespace: "default".into(), ends_by, starts_by }
     }
 
@@ -509,7 +510,8 @@ mod tests {
 
     #[test]
     fn an_attempt_lasts_no_longer_than_its_run() {
-        let (now, spec) = (seam::clock::instant(), TaskSpec { timeout: Millis::from_secs(30), ..webhook(Vec::new()) });
+        let now = seam::clock::instant();
+        let spec = TaskSpec { timeout: Millis::from_secs(30), ..webhook(Vec::new()) };
         for (ends_in, expected) in [(None, 30), (Some(40), 30), (Some(7), 7), (Some(0), 0)] {
             let ends_by = ends_in.map(|secs| now + Duration::from_secs(secs));
             assert_eq!(

@@ -27,7 +27,8 @@ impl MockReceiver {
 
     /// Starts a receiver. Connections are kept alive only while fewer than `connections` are open.
     async fn with_max_open(connections: usize) -> Self {
-        let (node, listener) = (OneNode::start().await, seam::Listener::bind("127.0.0.1:0").await.unwrap());
+        let node = OneNode::start().await;
+        let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let outbound = (NetworkPolicy::new(Networks::default(), node.replica.clone(), None), Egress::default());
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
         let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, outbound, secrets, connections);
@@ -42,7 +43,8 @@ impl MockReceiver {
         let spec = TaskSpec { payload, timeout, ..TaskSpec::plain(Vec::new(), Target::Http(target)) };
         self.node.put("a", spec.clone()).await;
         let run = self.node.run(self.node.trigger("a").await);
-        let (ends_by, starts_by) = (None, None);
+        let ends_by = None;
+        let starts_by = None;
         Attempt { run, spec: Arc::new(spec), task_name: "a".into(), namespace: "default".into(), ends_by, starts_by }
     }
 
@@ -81,8 +83,8 @@ impl MockReceiver {
 async fn status_determines_the_outcome() {
     let receiver = MockReceiver::start().await;
     let attempt = receiver.attempt(Millis::from_secs(30), false).await;
-    let (retry, retry_after) =
-        (ResultKind::Failed { wait: None }, ResultKind::Failed { wait: Some(Millis::from_secs(7)) });
+    let retry = ResultKind::Failed { wait: None };
+    let retry_after = ResultKind::Failed { wait: Some(Millis::from_secs(7)) };
     for (response, how, error) in [
         ("200 OK", ResultKind::Succeeded, ""),
         ("204 No Content", ResultKind::Succeeded, ""),
@@ -220,7 +222,8 @@ async fn namespace_network_rules_and_proxy_are_applied() {
     assert_eq!(ended.kind, retry, "the secret may still be created");
     assert!(ended.error.contains("there is no secret \"word\""), "{}", ended.error);
     let secret = Box::new(Secret { hosts: Vec::new(), value: "word".into(), before: None, changed_at: Timestamp::MIN });
-    let (namespace, name) = ("default".into(), "word".into());
+    let namespace = "default".into();
+    let name = "word".into();
     let put = Command::PutSecret { namespace, name, secret, instead_of: None };
     assert_eq!(receiver.node.write(put).await, Reply::Done);
     let (ended, requests) = receiver.deliver(&attempt, &["200 OK"]).await;

@@ -36,7 +36,8 @@ fn origin(location: &str) -> Option<String> {
 /// any URL that a task may not have.
 fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next().filter(|location| !location.is_empty())?;
-    let (scheme, authority) = (from.scheme_str()?, from.authority()?);
+    let scheme = from.scheme_str()?;
+    let authority = from.authority()?;
     let on_same_host = |rest: &str| format!("{scheme}://{authority}{rest}");
     let first = location.split(['/', '?']).next().unwrap_or_default();
     let absolute = match location.as_bytes() {

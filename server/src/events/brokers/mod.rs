@@ -62,9 +62,10 @@ pub async fn read_sources(service: Service, connector: Option<Arc<dyn Connector>
         endings.retain(|_, ended| ended.clone().now_or_never().is_none());
         for (id, duty) in duties {
             running.entry(id).or_insert_with(|| {
-                let ((stop, stopped), (end, ended)) = (signal(), signal());
-                let (work, earlier) =
-                    (fulfil(service.clone(), connector.clone(), duty.clone(), stopped), endings.insert(id, ended));
+                let (stop, stopped) = signal();
+                let (end, ended) = signal();
+                let work = fulfil(service.clone(), connector.clone(), duty.clone(), stopped);
+                let earlier = endings.insert(id, ended);
                 seam::spawn(async move {
                     // The earlier reader first acknowledges what it has committed.
                     futures::future::OptionFuture::from(earlier).await;
@@ -94,7 +95,8 @@ async fn fulfil(service: Service, connector: Option<Arc<dyn Connector>>, duty: D
 }
 
 fn duties(service: &Service) -> StoreResult<BTreeMap<LogPosition, Duty>> {
-    let (view, mut duties) = (service.view(), BTreeMap::new());
+    let view = service.view();
+    let mut duties = BTreeMap::new();
     let shards = view.shards()?.shards;
     let holder = |row: &SourceRow| {
         Some(shards[usize::from(row.shard().0)]).filter(|holder| holder.owner == service.node && !view.is_held())

@@ -42,7 +42,8 @@ mod tests {
 
     /// Takes the next offset and the lag of one partition, a second apart.
     fn judge(positions: &[(u64, u64)]) -> Vec<bool> {
-        let (mut progress, start) = (Progress::default(), campanile_seam::clock::instant());
+        let mut progress = Progress::default();
+        let start = campanile_seam::clock::instant();
         let keeps_up = |(&(next, lag), second)| {
             progress.keeps_up(&[SourcePartition { id: 0, next, lag }], start + Duration::from_secs(second))
         };

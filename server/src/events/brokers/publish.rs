@@ -31,13 +31,15 @@ impl Publishers {
     pub fn publish(&self, namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Call<'static, ()> {
         let connection = usable_broker(&self.service, namespace, &target.broker)
             .map(|broker| self.connection(&target.broker, broker));
-        let (run, cluster) = (&claimed.run, self.service.replica.cluster_id());
+        let run = &claimed.run;
+        let cluster = self.service.replica.cluster_id();
         // A run from below level 17 may have published under its plain id already.
         let id = match cluster.filter(|_| run.details.has_tagged_id) {
             Some(cluster) => format!("{}_{}", run.work_id(), cluster.tag()),
             None => run.work_id().to_string(),
         };
-        let (message, target) = (message_of(id, namespace, claimed, target), target.clone());
+        let message = message_of(id, namespace, claimed, target);
+        let target = target.clone();
         Box::pin(async move {
             let publishing = async { connection?.await?.publish(&target, message).await };
             publishing.await.map_err(|error| format!("cannot publish to broker {:?}: {error}", target.broker))
@@ -63,7 +65,8 @@ impl Publishers {
 }
 
 fn message_of(id: String, namespace: &str, claimed: &LocalRun, target: &PublishTarget) -> Message {
-    let (run, payload) = (&claimed.run, claimed.payload.as_ref());
+    let run = &claimed.run;
+    let payload = claimed.payload.as_ref();
     let (content_type, body) = if target.format == EventFormat::Cloudevents {
         (cloudevents::STRUCTURED, cloudevents::of_run(run, (namespace, &claimed.task), &id, payload))
     } else {

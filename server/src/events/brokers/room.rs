@@ -9,11 +9,13 @@ pub(super) type Room = (u64, Option<&'static str>);
 
 pub(super) fn room(view: &View, namespace: &str) -> StoreResult<Room> {
     let Some(row) = view.namespace(namespace)? else { return Ok((0, None)) };
-    let (quota, inbox) = (row.quota(), view.inbox(namespace)?);
+    let quota = row.quota();
+    let inbox = view.inbox(namespace)?;
     let runs = quota.live_runs.unwrap_or(u64::MAX).saturating_sub(row.counts.live_runs + inbox.waiting.count);
-    let (kept, has_waiters) =
-        (quota.pending_events.unwrap_or(limits::EVENTS_PENDING), || view.has_event_waiters(namespace));
-    let (pending, unfired) = (kept.saturating_sub(inbox.pending), kept.saturating_sub(inbox.unfired.count));
+    let kept = quota.pending_events.unwrap_or(limits::EVENTS_PENDING);
+    let has_waiters = || view.has_event_waiters(namespace);
+    let pending = kept.saturating_sub(inbox.pending);
+    let unfired = kept.saturating_sub(inbox.unfired.count);
     let (matches, name) = match [(runs, "live runs"), (pending, "pending events")].into_iter().min().unwrap_or_default()
     {
         _ if unfired == 0 => (0, "pending events, with unfired ones to replay or cancel,"),

@@ -35,7 +35,8 @@ pub(super) async fn end(service: &Service, connector: Option<Arc<dyn Connector>>
     let mut delay = FIRST_RETRY;
     while let Err(error) = attempt().await {
         if delay == FIRST_RETRY {
-            let (broker, topic) = (&session.source.spec.broker, &session.source.spec.topic);
+            let broker = &session.source.spec.broker;
+            let topic = &session.source.spec.topic;
             tracing::warn!(broker, topic, error, "the session of a deleted source cannot be ended yet");
         }
         service.clock.sleep(delay).await;

@@ -89,7 +89,8 @@ struct Connection {
 impl Source {
     /// Reads the source, and connects again after every failure.
     pub async fn run(&self) {
-        let (clock, mut delay) = (&self.service.clock, RETRY_DELAY);
+        let clock = &self.service.clock;
+        let mut delay = RETRY_DELAY;
         loop {
             let started = clock.instant();
             match self.connect_and_read().await {
@@ -145,7 +146,8 @@ impl Source {
         let connector = self.connector.as_ref().ok_or("this node was built without clients for brokers".to_owned())?;
         let client_id = sessions::client_id(&self.service, &row).ok_or(Stop::Interrupted)?;
         let broker = usable_broker(&self.service, &self.namespace, &row.spec.broker)?;
-        let (mut seeks, failing_since) = (row.details.seeks.clone(), row.error.as_ref().map(|(_, since)| *since));
+        let mut seeks = row.details.seeks.clone();
+        let failing_since = row.error.as_ref().map(|(_, since)| *since);
         // A new source that could not connect at once must not skip what has come since.
         if row.position.is_none() && row.spec.start == SourceStart::Latest && failing_since.is_some() {
             seeks.insert(0, SourceSeek::default());
@@ -170,7 +172,8 @@ impl Source {
         } else {
             BTreeMap::new()
         };
-        let (now, streak) = (self.service.clock.instant(), row.details.streak);
+        let now = self.service.clock.instant();
+        let streak = row.details.streak;
         let term = (self.service.replica.status().term, now);
         Ok(Connection {
             reader,
@@ -187,7 +190,9 @@ impl Source {
     }
 
     async fn kept_messages(&self, first: u64) -> Result<BTreeMap<u128, u64>, Stop> {
-        let (view, namespace, name) = (self.service.view(), self.namespace.clone(), self.name.clone());
+        let view = self.service.view();
+        let namespace = self.namespace.clone();
+        let name = self.name.clone();
         let read = move || {
             let numbered = |kept: KeptMessage| Some((fingerprint(&kept.message)?, kept.number));
             view.kept_messages(&namespace, &name, first)
@@ -238,7 +243,8 @@ impl Source {
         let Connection { reader, read, term, progress, .. } = connection;
         let position = with_timeout(reader.position()).await?;
         let clock = &self.service.clock;
-        let (gaps, warning) = (reader.take_gaps(), reader.warning());
+        let gaps = reader.take_gaps();
+        let warning = reader.warning();
         for (messages, detail) in &gaps {
             tracing::warn!(namespace = self.namespace, source = self.name, messages, detail, "a source has a gap");
         }
@@ -293,7 +299,10 @@ impl Source {
     /// Adds at most `max` messages to the next commit. Returns whether the broker had no more.
     async fn read_batch(&self, connection: &mut Connection, max: usize) -> Result<bool, Stop> {
         let Connection { reader, row, streak, read, kept, .. } = connection;
-        let (clock, unique, mut bytes, mut ends_at) = (&self.service.clock, seam::rng().next_u64(), 0, None);
+        let clock = &self.service.clock;
+        let unique = seam::rng().next_u64();
+        let mut bytes = 0;
+        let mut ends_at = None;
         while read.messages.len() < max
             && bytes < BATCH_BYTES
             && !streak.is_too_long()
@@ -366,7 +375,8 @@ impl Source {
     /// Proposes a read until it is committed, and returns the source's new revision.
     async fn propose(&self, read: &mut SourceRead) -> Result<LogPosition, Stop> {
         let clock = &self.service.clock;
-        let (mut may_be_committed, mut refused_at) = (false, clock.instant());
+        let mut may_be_committed = false;
+        let mut refused_at = clock.instant();
         loop {
             let ServiceError(rejection) = match self.service.record_read(self.namespace.clone(), read.clone()).await {
                 Ok(revision) => return Ok(revision),

@@ -33,13 +33,15 @@ impl Budget {
 
 impl Body<'_> {
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), Rejection> {
-        let (length, max) = (self.bytes.len() + chunk.len(), limits::HOOK_BODY_BYTES);
+        let length = self.bytes.len() + chunk.len();
+        let max = limits::HOOK_BODY_BYTES;
         if length > max {
             return Err(Rejection::new(Code::BodyTooLarge, format!("the body is larger than {max} bytes")));
         }
         let added = length.saturating_sub(FREE_BYTES) - self.counted;
         if added > 0 {
-            let (mut usage, all) = (self.budget.usage(), limits::HOOK_BODIES_BYTES);
+            let mut usage = self.budget.usage();
+            let all = limits::HOOK_BODIES_BYTES;
             let own = usage.get(&self.hook).copied().unwrap_or_default() + added;
             if own > all / 2 || usage.values().sum::<usize>() + added > all {
                 return Err(Rejection::new(Code::Overloaded, "this node's hooks are receiving too many large bodies"));
@@ -68,7 +70,8 @@ mod tests {
 
     #[test]
     fn one_hook_takes_at_most_half_and_small_bodies_always_fit() {
-        let (budget, large) = (Budget::default(), vec![0; 16 << 20]);
+        let budget = Budget::default();
+        let large = vec![0; 16 << 20];
         let fill = |hook| {
             let next = || Some(budget.body("default", hook)).and_then(|mut body| body.push(&large).ok().map(|()| body));
             std::iter::from_fn(next).collect::<Vec<_>>()

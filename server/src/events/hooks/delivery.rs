@@ -31,12 +31,14 @@ pub fn read(
     max: usize,
 ) -> Result<Delivery, Rejection> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let (mut content_type, mut whole_bytes) = (header("content-type"), None);
+    let mut content_type = header("content-type");
+    let mut whole_bytes = None;
     let mut body = encodings::decompress(header("content-encoding"), body, limits::HOOK_BODY_BYTES)?;
     if cloudevents::media_type(content_type) == FORM
         && let Some(json) = form_as_json(hook.scheme, &body)
     {
-        (content_type, body) = (Some(JSON), Cow::Owned(json));
+        content_type = Some(JSON);
+        body = Cow::Owned(json);
     }
     let media_type = cloudevents::media_type(content_type);
     if body.len() > max && (cloudevents::is_json(&media_type) || (media_type == FORM && starts_like_json(&body))) {
@@ -71,8 +73,8 @@ pub fn read(
         _ => (None, None),
     };
     let id = verified.id.or(id);
-    let (has_id, mut event) =
-        (id.is_some(), CloudEvent::new(&hook.kind, format!("/hooks/{name}"), id.unwrap_or(verified.signature)));
+    let has_id = id.is_some();
+    let mut event = CloudEvent::new(&hook.kind, format!("/hooks/{name}"), id.unwrap_or(verified.signature));
     let delivery = header("x-github-delivery").filter(|_| hook.scheme == SignatureScheme::Github).map(str::to_owned);
     for (attribute, value) in
         [("subject", subject), ("delivery", delivery), (EVENT_TRUNCATED, whole_bytes.map(|bytes| bytes.to_string()))]
@@ -101,7 +103,8 @@ fn form_as_json(scheme: SignatureScheme, body: &[u8]) -> Option<Vec<u8>> {
     }
     let mut fields = serde_json::Map::new();
     for (name, value) in encodings::form(body) {
-        let (name, value) = (String::from_utf8(name).ok()?, Value::from(String::from_utf8(value).ok()?));
+        let name = String::from_utf8(name).ok()?;
+        let value = Value::from(String::from_utf8(value).ok()?);
         match fields.get_mut(&name) {
             Some(Value::Array(values)) => values.push(value),
             Some(first) => *first = Value::Array(vec![first.take(), value]),

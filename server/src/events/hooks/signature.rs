@@ -80,7 +80,8 @@ impl Claim {
             }
             (SignatureScheme::Slack, _) => {
                 let name = "x-slack-request-timestamp";
-                let (mac, at) = (header(headers, "x-slack-signature")?, header(headers, name)?);
+                let mac = header(headers, "x-slack-signature")?;
+                let at = header(headers, name)?;
                 timed(name, at, format!("v0:{at}:"), Vec::from_iter(mac.strip_prefix("v0=").and_then(hex)))
             }
             (SignatureScheme::Hmac, Some(settings)) => Self::configured(settings, headers, id.as_deref())?,
@@ -88,7 +89,9 @@ impl Claim {
                 let is_svix = headers.contains_key("svix-id") && !headers.contains_key("webhook-id");
                 let [id, at, signature] = ["id", "timestamp", "signature"]
                     .map(|name| format!("{}-{name}", if is_svix { "svix" } else { "webhook" }));
-                let (id, time, given) = (header(headers, &id)?, header(headers, &at)?, header(headers, &signature)?);
+                let id = header(headers, &id)?;
+                let time = header(headers, &at)?;
+                let given = header(headers, &signature)?;
                 let of_version =
                     |version| given.split(' ').filter_map(|one| base64(one.strip_prefix(version)?)).collect();
                 let claim = timed(&at, time, format!("{id}.{time}."), of_version("v1,"));
@@ -156,7 +159,8 @@ impl Verifier {
             HmacAlgorithm::Sha512 => hmac::HMAC_SHA512,
             _ => hmac::HMAC_SHA256,
         };
-        let (mut keys, mut public_keys) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut public_keys = Vec::new();
         for secret in secrets {
             match (hook.scheme == SignatureScheme::StandardWebhooks, secret.strip_prefix("whpk_")) {
                 // Anyone may know a public key, so it is no key for an HMAC.
@@ -174,7 +178,8 @@ impl Verifier {
             .filter(|key| !key.is_empty())
             .map(|key| hmac::Context::with_key(&hmac::Key::new(algorithm, key)))
             .collect();
-        let (prefix, mut verifier) = (claim.prefix.clone(), Self { claim, macs, public_keys });
+        let prefix = claim.prefix.clone();
+        let mut verifier = Self { claim, macs, public_keys };
         verifier.update(prefix.as_bytes());
         Ok(verifier)
     }

@@ -7,11 +7,16 @@ pub fn fit(json: &[u8], max: usize) -> Option<(Vec<u8>, bool)> {
         return Some((whole, false));
     }
     // An item takes at least two bytes.
-    let (mut best, mut fits, mut too_long) = (cut(json, 0, max)?, 0, max / 2 + 1);
+    let mut best = cut(json, 0, max)?;
+    let mut fits = 0;
+    let mut too_long = max / 2 + 1;
     while too_long - fits > 1 {
         let length = fits.midpoint(too_long);
         match cut(json, length, max) {
-            Some(shorter) => (best, fits) = (shorter, length),
+            Some(shorter) => {
+                best = shorter;
+                fits = length;
+            }
             None => too_long = length,
         }
     }
@@ -21,13 +26,19 @@ pub fn fit(json: &[u8], max: usize) -> Option<(Vec<u8>, bool)> {
 /// Copies JSON without its whitespace, and with at most `length` items in each array. Gives up beyond `max` bytes.
 fn cut(json: &[u8], length: usize, max: usize) -> Option<Vec<u8>> {
     // For each open array, the position of its current item. `None` for an object.
-    let (mut out, mut open) = (Vec::new(), Vec::<Option<usize>>::new());
+    let mut out = Vec::new();
+    let mut open = Vec::<Option<usize>>::new();
     // The depth of the array whose remaining items are being left out.
-    let (mut full_at, mut in_string, mut is_escaped) = (None, false, false);
+    let mut full_at = None;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for &byte in json {
         let mut is_copied = full_at.is_none();
         match byte {
-            _ if in_string => (in_string, is_escaped) = (is_escaped || byte != b'"', !is_escaped && byte == b'\\'),
+            _ if in_string => {
+                in_string = is_escaped || byte != b'"';
+                is_escaped = !is_escaped && byte == b'\\';
+            }
             b'"' => in_string = true,
             b'{' => open.push(None),
             b'[' => {
@@ -41,7 +52,8 @@ fn cut(json: &[u8], length: usize, max: usize) -> Option<Vec<u8>> {
             b',' if let Some(Some(position)) = open.last_mut() => {
                 *position += 1;
                 if *position == length && is_copied {
-                    (full_at, is_copied) = (Some(open.len()), false);
+                    full_at = Some(open.len());
+                    is_copied = false;
                 }
             }
             _ => is_copied &= !byte.is_ascii_whitespace(),

@@ -81,8 +81,9 @@ impl Worker {
         let mut effects = self.replica.subscribe("inboxes", EFFECT_BUFFER, is_relevant);
         let leads_since = self.now();
         let mut changed: Vec<String> = self.replica.store().view().namespaces()?.into_keys().collect();
-        let (mut turns, mut busy, mut steps) =
-            (BTreeMap::<String, Turn>::new(), BTreeSet::new(), FuturesUnordered::new());
+        let mut turns = BTreeMap::<String, Turn>::new();
+        let mut busy = BTreeSet::new();
+        let mut steps = FuturesUnordered::new();
         loop {
             let now = self.now();
             changed
@@ -99,7 +100,8 @@ impl Worker {
                 }
                 turn.at = None;
                 busy.insert(namespace.clone());
-                let (namespace, tidy_at) = (namespace.clone(), turn.tidy_at);
+                let namespace = namespace.clone();
+                let tidy_at = turn.tidy_at;
                 steps.push(
                     async move { self.step(&namespace, tidy_at, leads_since).await.map(|next| (namespace, next)) },
                 );
@@ -127,7 +129,8 @@ impl Worker {
 
     /// Proposes what a namespace's inbox needs now, and returns its next turn.
     async fn step(&self, namespace: &str, tidy_at: Timestamp, leads_since: Timestamp) -> StoreResult<Turn> {
-        let (view, now) = (self.replica.store().view(), self.now());
+        let view = self.replica.store().view();
+        let now = self.now();
         let inbox = view.inbox(namespace)?;
         let first_expiry = first_expiry(&view, namespace, inbox.kept_from..inbox.cursor.event)?;
         let first_expiry = [first_expiry, inbox.unfired.first, inbox.hook_ids.first].into_iter().flatten().min();

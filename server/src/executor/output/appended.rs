@@ -96,14 +96,16 @@ impl Logs {
         let logs = {
             let mut unwritten = lock(&appended.unwritten);
             let Unwritten { newest, newest_bytes, .. } = std::mem::take(&mut *unwritten);
-            (unwritten.writing, unwritten.writing_bytes) = (Arc::new(newest), newest_bytes);
+            unwritten.writing = Arc::new(newest);
+            unwritten.writing_bytes = newest_bytes;
             unwritten.writing.clone()
         };
         if let Some(files) = self.0.files.clone().filter(|_| !logs.is_empty()) {
             let _ = seam::run_blocking(move || logs.iter().for_each(|((run, _), log)| files.merge(*run, log))).await;
         }
         let mut unwritten = lock(&appended.unwritten);
-        (unwritten.writing, unwritten.writing_bytes) = (Arc::default(), 0);
+        unwritten.writing = Arc::default();
+        unwritten.writing_bytes = 0;
     }
 }
 

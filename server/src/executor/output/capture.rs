@@ -74,7 +74,8 @@ fn mask_escaped(mut text: &str, mut mask: impl FnMut(&[u8]) -> String) -> String
     while let Some(start) = text.find('"') {
         let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
         let Some(Ok(decoded)) = strings.next() else { break };
-        let (end, safe) = (start + strings.byte_offset(), mask(decoded.as_bytes()));
+        let end = start + strings.byte_offset();
+        let safe = mask(decoded.as_bytes());
         if safe == decoded {
             masked.push_str(&text[..end]);
         } else {

@@ -118,7 +118,8 @@ impl OutputFiles {
 
     /// Writes a file under another name first, so that neither a reader nor a crash finds a part of it.
     fn replace(&self, name: FileName, log: &Log) {
-        let (bytes, path) = (codec::encode(log, self.levels.current()), self.path(name));
+        let bytes = codec::encode(log, self.levels.current());
+        let path = self.path(name);
         let partial = path.with_extension(PARTIAL);
         if let Err(error) = fs::write(&partial, &bytes).and_then(|()| fs::rename(&partial, path)) {
             tracing::warn!(run = %name.0, %error, "cannot write the run's log to its file; the output is lost");

@@ -60,7 +60,8 @@ impl Redactor {
         }
         let held = &mut self.held[stream as usize];
         held.extend_from_slice(bytes);
-        let (mut output, mut at) = (Vec::with_capacity(held.len()), 0);
+        let mut output = Vec::with_capacity(held.len());
+        let mut at = 0;
         while at < held.len() {
             let rest = &held[at..];
             let may_be_secret = self.starts_secret[usize::from(rest[0])];

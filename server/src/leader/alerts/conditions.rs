@@ -131,7 +131,8 @@ impl Subject<'_> {
     /// in the way.
     fn latest(&self, count: usize, is_wanted: impl Fn(&Run) -> bool) -> StoreResult<Option<Vec<Run>>> {
         let mut query = RunQuery { state: None, after: None, max: count + SPARE_RUNS };
-        let (mut found, mut read) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut read = 0;
         while self.task.tally.fired > 0 && found.len() < count {
             if read >= MAX_RUNS_READ {
                 return Ok(None);
@@ -187,7 +188,8 @@ impl Subject<'_> {
         let max = limits::ALERT_RUNS as usize;
         let query = LedgerQuery { from: Some(since), until: None, newest_first: true, after: None, max };
         // A range of missed occurrences can grow past entries that are newer than its start.
-        let (mut missed, mut on_time) = (None, Timestamp::MIN);
+        let mut missed = None;
+        let mut on_time = Timestamp::MIN;
         let mut has_fired_on_time = false;
         for entry in self.view.ledger(self.task.id, &query)?.items {
             match entry.run.map(|run| self.view.run(run)).transpose()?.flatten() {

@@ -47,14 +47,17 @@ impl Drop for Gauges<'_> {
 async fn evaluate_as_leader(replica: &Replica, gauges: Gauges<'_>) -> StoreResult<()> {
     wait_for_resume(replica).await;
     let mut changes = replica.subscribe("alert-rules", 1, |effect| matches!(effect, Effect::AlertsChanged));
-    let (mut memory, mut activity) = (Memory::default(), None);
+    let mut memory = Memory::default();
+    let mut activity = None;
     loop {
         while changes.next().now_or_never().flatten().is_some() {}
-        let (view, now) = (replica.store().view(), replica.clock().now());
+        let view = replica.store().view();
+        let now = replica.clock().now();
         let namespaces = Rules::read(&view)?;
         gauges.set(&namespaces);
         if namespaces.is_empty() {
-            (memory, activity) = (Memory::default(), None);
+            memory = Memory::default();
+            activity = None;
             drop(view);
             if changes.next().await.is_none() {
                 return Ok(());

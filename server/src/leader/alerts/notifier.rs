@@ -111,10 +111,13 @@ impl Notifier {
         wait_for_resume(&self.replica).await;
         let clock = self.replica.clock();
         let mut changes = self.replica.subscribe("notifications", 1, |effect| matches!(effect, Effect::AlertsChanged));
-        let (mut paces, mut busy) = (BTreeMap::<RuleName, Pace>::new(), BTreeMap::<RuleName, Pool>::new());
+        let mut paces = BTreeMap::<RuleName, Pace>::new();
+        let mut busy = BTreeMap::<RuleName, Pool>::new();
         let mut serving = FuturesUnordered::new();
         loop {
-            let (now, mut before, mut due) = (clock.instant(), std::mem::take(&mut paces), Vec::new());
+            let now = clock.instant();
+            let mut before = std::mem::take(&mut paces);
+            let mut due = Vec::new();
             for (namespace, name, mut rule) in self.replica.store().view().all_named::<AlertRule>(None)? {
                 let needs_refresh = rule.firing > 0
                     && rule.spec.notify.as_ref().is_some_and(|to| to.format == AlertFormat::Alertmanager);

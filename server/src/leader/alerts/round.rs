@@ -87,7 +87,8 @@ impl<'m> Round<'m> {
 
         // Only this finds that an alert has resolved.
         let firing: usize = rules().map(|(_, (_, rule))| rule.firing as usize).sum();
-        let (turns, mut position) = (firing.div_ceil(FIRING_ALERTS).max(1), 0);
+        let turns = firing.div_ceil(FIRING_ALERTS).max(1);
+        let mut position = 0;
         for (namespace, (name, rule)) in rules() {
             if rule.firing > 0 && position / FIRING_ALERTS == self.memory.rounds % turns {
                 self.judge_firing(namespace, name, rule)?;
@@ -127,7 +128,8 @@ impl<'m> Round<'m> {
         let swept: Vec<&String> =
             namespaces.iter().filter(|(_, rules)| rules.needs_all_tasks()).map(|(name, _)| name).collect();
         for &namespace in &swept {
-            let (after, max) = (sweeps.remove(namespace), SWEPT_TASKS.div_ceil(swept.len()));
+            let after = sweeps.remove(namespace);
+            let max = SWEPT_TASKS.div_ceil(swept.len());
             let query = TaskQuery { namespace: namespace.clone(), after, max, ..TaskQuery::default() };
             let page = self.view.list_tasks(&query)?;
             tasks.extend(page.items);
@@ -149,7 +151,8 @@ impl<'m> Round<'m> {
         for (task, spec) in tasks.iter().zip(self.view.specs(&versions)?) {
             // The parts of a run count through that run.
             let Some(spec) = spec.filter(|spec| spec.part.is_none()) else { continue };
-            let (rules, name) = (&namespaces[&task.namespace], task.display_name());
+            let rules = &namespaces[&task.namespace];
+            let name = task.display_name();
             for position in rules.watching(&name, &spec) {
                 let (rule_name, rule) = &rules.all[position];
                 if let Verdict::Holds(why) = self.judge_task(task, rule)?
@@ -174,7 +177,8 @@ impl<'m> Round<'m> {
             return Ok(());
         }
         for &(namespace, rules) in &swept {
-            let (after, max) = (sweeps.remove(namespace), SWEPT_WORKERS.div_ceil(swept.len()));
+            let after = sweeps.remove(namespace);
+            let max = SWEPT_WORKERS.div_ceil(swept.len());
             let page = self.view.list_workers(&WorkerQuery { namespace: namespace.clone(), after, max })?;
             self.memory.worker_sweeps.extend(page.next.map(|next| (namespace.clone(), next)));
             for (name, rule) in rules.all.iter().filter(|(_, rule)| watches(rule)) {
@@ -408,7 +412,8 @@ impl<'m> Round<'m> {
     }
 
     fn into_commands(self) -> Vec<Command> {
-        let (mut room, mut commands) = (FINDINGS, Vec::new());
+        let mut room = FINDINGS;
+        let mut commands = Vec::new();
         for ((namespace, rule), Changes { findings, dropped: subjects, .. }) in self.changes {
             let findings: Vec<AlertFinding> = findings.into_iter().take(room).collect();
             let steps = [

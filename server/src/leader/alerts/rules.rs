@@ -39,7 +39,8 @@ impl Rules {
         let mut namespaces: BTreeMap<String, Self> = BTreeMap::new();
         for (namespace, name, rule) in view.all_named::<AlertRule>(None)? {
             let rules = namespaces.entry(namespace).or_default();
-            let (selector, position) = (&rule.spec.selector, rules.all.len());
+            let selector = &rule.spec.selector;
+            let position = rules.all.len();
             match (&selector.task, selector.labels.values().next()) {
                 _ if !is_about_tasks(&rule.spec.when) => {}
                 (Some(task), _) => rules.by_task.entry(task.clone()).or_default().push(position),

@@ -106,7 +106,9 @@ async fn set_up() -> OneNode {
     let node = OneNode::start().await;
     node.write(Command::CreateNamespace { namespace: "other".into() }).await;
     let task = TaskName { namespace: "other".into(), name: "bulk".into() };
-    let (spec, mode, begins) = (queue_task(), PutMode::Create, TaskStatus::Active);
+    let spec = queue_task();
+    let mode = PutMode::Create;
+    let begins = TaskStatus::Active;
     let put = PutTask {
         task: task.clone(),
         spec,
@@ -147,8 +149,11 @@ fn firing(node: &OneNode) -> BTreeSet<&'static str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_follow_a_naive_evaluator_over_random_histories() {
-    let (node, mut rng) = (set_up().await, SmallRng::seed_from_u64(1));
-    let (mut history, mut memory, mut resolved) = (History::default(), Memory::default(), BTreeSet::new());
+    let node = set_up().await;
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut history = History::default();
+    let mut memory = Memory::default();
+    let mut resolved = BTreeSet::new();
     for _ in 0..150 {
         let before = history.firing();
         history.step(&node, &mut rng).await;

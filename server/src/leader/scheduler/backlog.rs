@@ -57,7 +57,8 @@ struct DeferredRange(Option<(TimerKey, Timestamp)>);
 impl DeferredRange {
     /// Extends the range to cover a timer at `wake_at`.
     fn defer(&mut self, partition: Partition, wake_at: Timestamp) {
-        let (first, last) = (TimerKey::before(partition, wake_at), just_after(wake_at));
+        let first = TimerKey::before(partition, wake_at);
+        let last = just_after(wake_at);
         self.0 = Some(self.0.map_or((first, last), |(after, until)| (after.min(first), until.max(last))));
     }
 
@@ -318,7 +319,8 @@ impl Backlog {
         for command in commands {
             self.proposals_in_flight += 1;
             self.in_flight = self.in_flight.into_iter().chain(first).min();
-            let (lane, from) = (Lane::Backlog, Source::Backlog);
+            let lane = Lane::Backlog;
+            let from = Source::Backlog;
             proposals.push(Proposal {
                 lane,
                 commands: vec![command],
@@ -368,7 +370,9 @@ mod tests {
         for secs in [3, 1, 2] {
             tasks.push(node.put(&format!("at-{secs}"), webhook(vec![Schedule::At(at(secs))])).await);
         }
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(60));
         let mut backlog = Backlog::new(&node.replica.store().view(), at(60), 4);
         let mut decided = Vec::new();
         for step in 1..=8 {
@@ -391,8 +395,10 @@ mod tests {
     }
 
     async fn put_paused(node: &OneNode, name: &str) -> TaskId {
-        let (task, spec) = (named(name), webhook(vec![Schedule::Every(Millis::from_secs(10))]));
-        let (mode, begins) = (PutMode::Create, TaskStatus::Paused);
+        let task = named(name);
+        let spec = webhook(vec![Schedule::Every(Millis::from_secs(10))]);
+        let mode = PutMode::Create;
+        let begins = TaskStatus::Paused;
         let put =
             PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         let Reply::Task(created) = node.write(Command::PutTask(Box::new(put))).await else {
@@ -405,7 +411,9 @@ mod tests {
     async fn paused_tasks_use_the_leftover_allowance() {
         let node = OneNode::start().await;
         let paused = put_paused(&node, "a").await;
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(60));
         let view = node.replica.store().view();
         let paused_rows = view.timers(None, at(30), 9).unwrap();
         let mut backlog = Backlog::new(&view, at(60), 12);
@@ -429,7 +437,9 @@ mod tests {
             expected.push(node.put(&format!("at-{secs}"), webhook(vec![Schedule::At(at(secs))])).await);
         }
         expected.extend(paused);
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(60));
         let view = node.replica.store().view();
         let paused_rows = view.timers(None, at(30), 9).unwrap();
         assert_eq!(paused_rows.len(), 2);
@@ -464,10 +474,13 @@ mod tests {
         .await;
         let now = at(0).saturating_add(DELETED_KEPT).saturating_add(Millis::from_secs(5));
         let due = node.put("due", webhook(vec![Schedule::At(now)])).await;
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(now));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(now);
         let view = node.replica.store().view();
         (0..proposals.expiry_capacity()).for_each(|_| proposals.expire(TaskId(0), at(0)));
-        let (mut queue, mut backlog) = (DueQueue::new(now), Backlog::new(&view, now, 4));
+        let mut queue = DueQueue::new(now);
+        let mut backlog = Backlog::new(&view, now, 4);
         // Pretend that the time index has been read.
         backlog.after = None;
         queue.extend(view.timers(None, just_after(now), 9).unwrap().iter().filter_map(timer_of_row).collect(), now);
@@ -497,7 +510,8 @@ mod tests {
         backlog.add(vec![late(9); MAX_LATE_TIMERS], at(60));
         assert_eq!((backlog.first_due(), backlog.reads_until()), (Some(at(9)), at(50)));
         backlog.add(vec![late(8)], at(60));
-        let (from, until) = (at(8).saturating_sub(Millis(1)), at(60).saturating_add(Millis(1)));
+        let from = at(8).saturating_sub(Millis(1));
+        let until = at(60).saturating_add(Millis(1));
         assert_eq!((backlog.first_due(), backlog.reads_until()), (Some(from), until));
         assert!(backlog.late.is_empty());
     }
@@ -507,7 +521,8 @@ mod tests {
         let node = OneNode::start().await;
         node.clock.shift(50_000);
         node.write(Command::TrimTimers { before: at(50) }).await;
-        let (view, just_before) = (node.replica.store().view(), at(50).saturating_sub(Millis(1)));
+        let view = node.replica.store().view();
+        let just_before = at(50).saturating_sub(Millis(1));
         for (now, first_due) in [(59, None), (60, None), (61, Some(just_before))] {
             let backlog = Backlog::new(&view, at(now), 4);
             assert_eq!((backlog.first_due(), backlog.reads_until()), (first_due, at(now - 10)), "second {now}");
@@ -526,7 +541,9 @@ mod tests {
         let node = OneNode::start().await;
         let many = node.put("many", fire_all_task(Millis::from_secs(10), Millis::from_hours(1))).await;
         let one_shot = node.put("one", webhook(vec![Schedule::At(at(12))])).await;
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(35)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(35));
         let mut backlog = Backlog::new(&node.replica.store().view(), at(35), 4);
         let mut decided = Vec::new();
         for step in 1..=6 {
@@ -545,7 +562,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn stale_timer_costs_a_tenth_of_a_decision() {
         let node = OneNode::start().await;
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(60));
         let mut backlog = Backlog::new(&node.replica.store().view(), at(60), 8);
         // Pretend that the time index has been read.
         backlog.after = None;
@@ -564,7 +583,9 @@ mod tests {
         let node = OneNode::start().await;
         node.put("many", fire_all_task(Millis::from_secs(1), Millis::from_days(1))).await;
         node.put("one", webhook(vec![Schedule::At(at(2))])).await;
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(0)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(0));
         let now = at(2 * limits::CATCH_UP_PER_ENTRY as i64);
         let mut backlog = Backlog::new(&node.replica.store().view(), now, 8);
         backlog.tick(&context, now.saturating_add(Millis(250)), &mut proposals, &mut window).unwrap();
@@ -591,7 +612,9 @@ mod tests {
             undecided.push(Redo { wake_at: at(wake_secs), subject: Subject::Task(task) });
         }
         let tasks: Vec<TaskId> = undecided.iter().filter_map(|undecided| undecided.subject.task()).collect();
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(60)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(60));
         let view = node.replica.store().view();
         window.fill(&view, at(60), at(60), 0).unwrap();
         assert_eq!(window.advance(at(80)).len(), 1, "the last timer expired, then the clock was set back");
@@ -634,7 +657,9 @@ mod tests {
         let delete = DeleteTask { task: named("gone"), if_version: None, cancel_runs: false, only_closes: false };
         node.write(Command::DeleteTask(delete)).await;
 
-        let (context, mut proposals, mut window) = (leader_context(&node), Proposals::default(), Window::new(at(3600)));
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(3600));
         let mut backlog = Backlog::new(&node.replica.store().view(), at(3600), 100);
         backlog.tick(&context, at(3601), &mut proposals, &mut window).unwrap();
         let commands = drain_commands(&context, &mut proposals);

@@ -45,7 +45,8 @@ impl LoadShedding {
             let new = || NodeLoad { quarters: FULL_QUARTERS, overloaded: capacity.overloaded, since: now };
             let load = self.0.entry(*node).or_insert_with(new);
             if load.overloaded != capacity.overloaded {
-                (load.overloaded, load.since) = (capacity.overloaded, now);
+                load.overloaded = capacity.overloaded;
+                load.since = now;
             }
         }
         self.adjust(capacities, now);
@@ -76,7 +77,8 @@ impl LoadShedding {
 
 /// Divides `shards` among the nodes by weight, by largest remainder. Ties go to the lower node id.
 fn target_counts(weights: &Weights, shards: usize) -> BTreeMap<NodeId, usize> {
-    let (count, sum) = (shards as u64, weights.values().sum::<u64>().max(1));
+    let count = shards as u64;
+    let sum = weights.values().sum::<u64>().max(1);
     let mut targets: BTreeMap<NodeId, usize> =
         weights.iter().map(|(node, weight)| (*node, (count * weight / sum) as usize)).collect();
     let mut remainders: Vec<(u64, NodeId)> =
@@ -189,8 +191,9 @@ pub(super) mod tests {
     #[test]
     fn shards_move_only_when_it_helps() {
         let start = campanile_seam::Clock::system().instant();
-        let (mut shedding, mut table, mut actual) =
-            (LoadShedding::default(), ShardTable { shards: Vec::new() }, String::new());
+        let mut shedding = LoadShedding::default();
+        let mut table = ShardTable { shards: Vec::new() };
+        let mut actual = String::new();
         for line in TIMELINE.lines() {
             let (given, _) = line.split_once(" | ").unwrap();
             let (second, nodes) = given.split_once(": ").unwrap();

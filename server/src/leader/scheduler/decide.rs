@@ -167,9 +167,12 @@ pub(crate) fn decide_again(
     proposals: &mut Proposals,
     window: &mut Window,
 ) -> Result<Vec<Redo>, StoreError> {
-    let (now, decided_at) = (context.clock.now(), context.clock.instant());
+    let now = context.clock.now();
+    let decided_at = context.clock.instant();
     let view = context.replica.store().view();
-    let (mut late, mut fires, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut late = Vec::new();
+    let mut fires = Vec::new();
+    let mut attempts = Vec::new();
     // Decisions about one task are adjacent, and are redone together.
     undecided.dedup_by_key(|undecided| undecided.subject);
     undecided.retain(|undecided| {

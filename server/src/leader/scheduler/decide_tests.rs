@@ -141,7 +141,8 @@ async fn occurrences_of_a_paused_task_are_skipped_in_one_item() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_timer_follows_its_policy_then_goes_to_the_backlog() {
     let node = OneNode::start().await;
-    let (grace, window) = (Millis::from_secs(1), Millis::from_hours(1));
+    let grace = Millis::from_secs(1);
+    let window = Millis::from_hours(1);
     let catch_up = CatchUp { grace, window, policy: CatchUpPolicy::Skip };
     node.put("a", TaskSpec { catch_up, ..webhook(vec![Schedule::At(at(10))]) }).await;
     let skipped = Some(Decision::Lapse { last: at(10), count: 1, reason: Reason::PolicySkip });
@@ -162,7 +163,8 @@ async fn late_timer_follows_its_policy_then_goes_to_the_backlog() {
 async fn throttle_does_not_cause_misfires() {
     let node = OneNode::start().await;
     let context = leader_context(&node);
-    let (skip, fire) = (CatchUpPolicy::Skip, CatchUpPolicy::FireAll);
+    let skip = CatchUpPolicy::Skip;
+    let fire = CatchUpPolicy::FireAll;
     for (name, policy, window, expected) in
         [("a", skip, 3600, [false, true, true]), ("b", fire, 3600, [false; 3]), ("c", fire, 12, [false, false, true])]
     {
@@ -187,14 +189,16 @@ async fn throttle_does_not_cause_misfires() {
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_pauses_after_an_overtake_and_after_each_batch() {
     let node = OneNode::start().await;
-    let (context, latency) = (leader_context(&node), Duration::from_millis(50));
+    let context = leader_context(&node);
+    let latency = Duration::from_millis(50);
     let mut queue = DueQueue::new(at(1));
     queue.extend(burst(3000, at(1)), at(1));
     queue.extend(burst(3001, at(1)).split_off(3000), at(1));
     queue.throttle.record_latency(latency);
     assert_eq!(decided_tasks(&context, &mut queue, at(1)), [TaskId(3000)]);
 
-    let (start, mut queue) = (context.clock.instant(), DueQueue::new(at(1)));
+    let start = context.clock.instant();
+    let mut queue = DueQueue::new(at(1));
     queue.extend(burst(3000, at(1)), at(1));
     // Keep the throttle on for an hour. One batch has been decided, and its pause is over.
     queue.throttle.record_overtake(start + Duration::from_secs(3600));
@@ -211,7 +215,8 @@ async fn a_retry_is_made_when_it_is_due_and_not_after_the_deadline() {
     let run = node.trigger("a").await;
     node.end(run, Outcome::Retry { after: Millis::from_secs(10), timed_out: false }).await;
     let expected = node.run(run).token;
-    let (retry, expire) = (Some(AttemptAction::Retry), Some(AttemptAction::Expire));
+    let retry = Some(AttemptAction::Retry);
+    let expire = Some(AttemptAction::Expire);
     for (millis, action) in [(9999, None), (10_000, retry), (30_000, retry), (30_001, expire)] {
         node.clock.shift(millis);
         let lines = action.map(|action| vec![AttemptItem { run, expected, action }]);
@@ -239,7 +244,9 @@ async fn lease_expiry_depends_on_heartbeats_and_leader_changes() {
     node.put("a", queue_task()).await;
     let run = node.trigger("a").await;
     let worker = WorkerName { namespace: "default".into(), name: "w".into() };
-    let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
+    let queues = vec!["mail".into()];
+    let lease = Millis::from_secs(30);
+    let about = AboutWorker::default();
     let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false, ahead: 0 };
     node.write(Command::Claim(Box::new(claim))).await;
     let context = leader_context(&node);
@@ -267,7 +274,9 @@ async fn a_new_leader_waits_one_lease_before_it_times_an_attempt_out() {
         node.put("a", TaskSpec { timeout: Millis::from_secs(15), deadline, ..queue_task() }).await;
         let run = node.trigger("a").await;
         let worker = WorkerName { namespace: "default".into(), name: "w".into() };
-        let (queues, lease, about) = (vec!["mail".into()], Millis::from_secs(30), AboutWorker::default());
+        let queues = vec!["mail".into()];
+        let lease = Millis::from_secs(30);
+        let about = AboutWorker::default();
         let claim = Claim { worker: worker.clone(), id: None, queues, max: 1, lease, about, confirm: false, ahead: 0 };
         node.write(Command::Claim(Box::new(claim))).await;
         let lines = vec![HeartbeatItem::new(run, node.run(run).token)];
@@ -310,9 +319,12 @@ async fn uncommitted_fire_is_redone_from_the_current_state() {
     assert_eq!(window.advance(at(20)).len(), 1, "the last timer expired, then the clock was set back");
     let undecided = |secs, index: usize| Redo { wake_at: at(secs), subject: Subject::Task(tasks[index]) };
     let all = vec![undecided(2, 0), undecided(8, 1), undecided(8, 1), undecided(20, 2)];
-    let (context, mut proposals) = (leader_context(&node), Proposals::default());
+    let context = leader_context(&node);
+    let mut proposals = Proposals::default();
     let line = |task| {
-        let (version, scheduled_at, decision) = (1, at(8), Decision::Fire);
+        let version = 1;
+        let scheduled_at = at(8);
+        let decision = Decision::Fire;
         FireItem {
             task,
             version,
@@ -342,11 +354,13 @@ async fn uncommitted_retry_is_redone_from_the_current_state() {
     let run = node.trigger("a").await;
     node.end(run, Outcome::Retry { after: Millis::from_secs(10), timed_out: false }).await;
     node.clock.shift(12_000);
-    let (context, expected) = (leader_context(&node), node.run(run).token);
+    let context = leader_context(&node);
+    let expected = node.run(run).token;
     let lines = vec![AttemptItem { run, expected, action: AttemptAction::Retry }];
     let earlier = Token(expected.0 - 1);
     for (token, commands) in [(expected, vec![Command::Attempts { lines }]), (earlier, Vec::new())] {
-        let (mut proposals, mut window) = (Proposals::default(), Window::new(at(12)));
+        let mut proposals = Proposals::default();
+        let mut window = Window::new(at(12));
         let undecided = vec![Redo { wake_at: at(10), subject: Subject::Retry(run, token) }];
         assert_eq!(decide_again(&context, undecided, &mut proposals, &mut window).unwrap(), []);
         assert_eq!(drain_commands(&context, &mut proposals), commands);
@@ -359,7 +373,8 @@ async fn uncommitted_retry_is_redone_from_the_current_state() {
 async fn a_timer_of_an_earlier_definition_decides_nothing() {
     let node = OneNode::start().await;
     let every_minute = |timeout| {
-        let (expression, time_zone) = ("* * * * *".into(), "UTC".into());
+        let expression = "* * * * *".into();
+        let time_zone = "UTC".into();
         let schedule = Schedule::Cron { expression, time_zone, dst: Dst::default() };
         let catch_up = CatchUp { grace: Millis::from_secs(1), ..CatchUp::default() };
         TaskSpec { timeout: Millis::from_secs(timeout), catch_up, ..webhook(vec![schedule]) }
@@ -370,13 +385,17 @@ async fn a_timer_of_an_earlier_definition_decides_nothing() {
         TaskTimer::of(&state, state.next.expect("the task fires every minute"))
     };
     let old = timer();
-    let (task, spec, mode, begins) = (named("a"), every_minute(2), PutMode::Upsert, TaskStatus::Active);
+    let task = named("a");
+    let spec = every_minute(2);
+    let mode = PutMode::Upsert;
+    let begins = TaskStatus::Active;
     let put = PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
     node.write(Command::PutTask(Box::new(put))).await;
     for (case, now) in [("on time", at(60)), ("late", at(65))] {
         for (timer, expected) in [(old, 0), (timer(), 1)] {
             let context = Context { plans: Arc::default(), ..leader_context(&node) };
-            let (mut queue, mut proposals) = (DueQueue::new(now), Proposals::default());
+            let mut queue = DueQueue::new(now);
+            let mut proposals = Proposals::default();
             queue.extend(vec![(at(60), WheelTimer::Task(id, timer))], now);
             decide_expired(&context, &mut queue, now, &mut proposals).unwrap();
             assert_eq!(drain_commands(&context, &mut proposals).len(), expected, "{case}: {timer:?}");
@@ -414,7 +433,9 @@ fn only_a_failing_disk_stops_the_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn timers_stay_queued_when_the_proposal_queue_is_full() {
     let node = OneNode::start().await;
-    let (context, mut proposals, mut queue) = (leader_context(&node), Proposals::default(), DueQueue::new(at(1)));
+    let context = leader_context(&node);
+    let mut proposals = Proposals::default();
+    let mut queue = DueQueue::new(at(1));
     queue.extend(burst(5000, at(1)), at(1));
     assert!(decide_expired(&context, &mut queue, at(1), &mut proposals).unwrap().is_empty());
     assert!(!proposals.has_capacity(false) && !queue.is_empty());

@@ -171,7 +171,8 @@ mod tests {
     #[test]
     fn an_overload_sends_timers_to_the_backlog_only_when_the_queue_is_full() {
         let second = |second: i64| Timestamp::from_millis(second * 1000);
-        let (mut queue, now) = (DueQueue::new(second(100)), second(160));
+        let mut queue = DueQueue::new(second(100));
+        let now = second(160);
         assert!(queue.is_for_backlog(second(100), now), "nothing was committed meanwhile");
         for at in (100..=160).map(second) {
             queue.busy.record_commit(Duration::ZERO, at);
@@ -198,7 +199,8 @@ mod tests {
 
     #[test]
     fn only_a_large_burst_with_few_overtakes_is_throttled() {
-        let (now, start) = (Timestamp::from_millis(0), campanile_seam::clock::instant());
+        let now = Timestamp::from_millis(0);
+        let start = campanile_seam::clock::instant();
         let mut queue = DueQueue::new(now);
         queue.extend(expired(0..MIN_THROTTLED_BURST as u64), now);
         queue.throttle.record_latency(Duration::from_millis(5));
@@ -221,7 +223,8 @@ mod tests {
 
     #[test]
     fn a_burst_is_not_throttled_for_its_own_later_part() {
-        let (now, start) = (Timestamp::from_millis(0), campanile_seam::clock::instant());
+        let now = Timestamp::from_millis(0);
+        let start = campanile_seam::clock::instant();
         let mut queue = DueQueue::new(now);
         queue.throttle.record_latency(Duration::from_millis(5));
         queue.extend(expired(0..10_000), now);

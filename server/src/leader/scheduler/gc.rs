@@ -193,7 +193,8 @@ fn find_trim_point(
     // Entries in flight are not in this view. None arms a timer before its own time, which is at least the view's.
     let until = if planted!(GcRemovesPendingTimers) { undecided_since } else { view.time() };
     let mut unusable = Vec::new();
-    let (mut after, step) = (TimerKey::before(view.partition(), from), knob!(GcStep, SCAN_STEP));
+    let mut after = TimerKey::before(view.partition(), from);
+    let step = knob!(GcStep, SCAN_STEP);
     loop {
         let rows = view.timers(Some(after), until, step)?;
         for rows in rows.chunks(READ_BATCH) {
@@ -238,7 +239,8 @@ mod tests {
     #[test]
     fn every_task_gets_its_turn_although_all_stay_busy() {
         let all: BTreeSet<TaskId> = (1..=3 * TRIM_BATCH as u64).map(TaskId).collect();
-        let (mut collector, mut trimmed) = (GarbageCollector::default(), BTreeSet::new());
+        let mut collector = GarbageCollector::default();
+        let mut trimmed = BTreeSet::new();
         for _ in 0..3 {
             all.iter().for_each(|task| collector.queue_trim(*task));
             trimmed.extend(collector.take_batch());
@@ -258,7 +260,8 @@ mod tests {
         let started = node.replica.propose(Lane::Api, triggers.collect()).await.unwrap();
         let lines = started.into_iter().map(|reply| {
             let Reply::Run(started) = reply else { panic!("{reply:?}") };
-            let (run, token) = (started.run, node.run(started.run).token);
+            let run = started.run;
+            let token = node.run(started.run).token;
             OutcomeItem {
                 run,
                 token,
@@ -335,10 +338,14 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn live_and_succeeded_runs_evict_no_dead_letter_and_stop_no_trim() {
-        let (node, mut cursors) = (OneNode::start().await, Cursors::new());
+        let node = OneNode::start().await;
+        let mut cursors = Cursors::new();
         node.put("a", webhook(Vec::new())).await;
         let runs = trigger_many(&node, 12_400).await;
-        let (stuck, failed, early, backlog) = (&runs[..1100], &runs[1100..1400], &runs[1400..1410], &runs[1410..]);
+        let stuck = &runs[..1100];
+        let failed = &runs[1100..1400];
+        let early = &runs[1400..1410];
+        let backlog = &runs[1410..];
         end_all(&node, failed, Outcome::Failed).await;
         end_all(&node, early, Outcome::Succeeded).await;
         assert_eq!(trim(&node, &mut cursors, [failed, early]).await, [300, 10], "live runs do not count");
@@ -416,7 +423,8 @@ mod tests {
         };
         assert_eq!(scan(5).await.0, 0, "nothing has been due yet");
         node.clock.shift(15_000);
-        let (scheduled_at, decision) = (at(10), Decision::Fire);
+        let scheduled_at = at(10);
+        let decision = Decision::Fire;
         let lines = vec![FireItem {
             task,
             version: 1,
@@ -454,7 +462,8 @@ mod tests {
         let expires_at = DELETED_KEPT.0 as i64 / 1000;
         node.clock.shift(expires_at * 1000 + 9000);
         node.put("b", webhook(Vec::new())).await;
-        let (context, view) = (leader_context(&node), node.replica.store().view());
+        let context = leader_context(&node);
+        let view = node.replica.store().view();
         assert_eq!(trim_point(&context, &view, expires_at), at(expires_at));
         assert_eq!(trim_point(&context, &view, expires_at + 1), at(expires_at + 9));
         node.stop().await;
@@ -479,13 +488,16 @@ mod tests {
 
         let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
         // Another build accepted this definition.
-        let (expression, time_zone) = ("from the future".into(), "UTC".into());
+        let expression = "from the future".into();
+        let time_zone = "UTC".into();
         let unusable = Schedule::Cron { expression, time_zone, dst: Default::default() };
         let puts = [("a", unusable, 10), ("b", Schedule::At(at(20)), 20)].map(|(name, schedule, secs)| {
             let next = Some(Next { scheduled_at: at(secs), due_at: at(secs) });
             let prepared = Some(PreparedPut { next, ..PreparedPut::restored(at(0)) });
-            let (task, spec, mode, begins) =
-                (named(name), webhook(vec![schedule]), PutMode::Create, TaskStatus::Active);
+            let task = named(name);
+            let spec = webhook(vec![schedule]);
+            let mode = PutMode::Create;
+            let begins = TaskStatus::Active;
             Command::PutTask(Box::new(PutTask {
                 task,
                 spec,
@@ -518,7 +530,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn scans_run_periodically_and_after_the_clock_goes_back() {
         let node = OneNode::start().await;
-        let (context, mut gc) = (Arc::new(leader_context(&node)), GarbageCollector::default());
+        let context = Arc::new(leader_context(&node));
+        let mut gc = GarbageCollector::default();
         for (millis, scanned_at) in [(0, 0), (9999, 0), (10_000, 10_000), (19_999, 10_000), (9999, 9999)] {
             node.clock.shift(millis);
             gc.tick(&context, at(0));
@@ -533,7 +546,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn one_job_runs_at_a_time_and_takes_one_batch() {
         let node = OneNode::start().await;
-        let (context, mut gc) = (Arc::new(leader_context(&node)), GarbageCollector::default());
+        let context = Arc::new(leader_context(&node));
+        let mut gc = GarbageCollector::default();
         (0..=TRIM_BATCH as u64).for_each(|task| gc.queue_trim(TaskId(task)));
         let running_job = gc.trims.clone().lock_owned().await;
         gc.tick(&context, at(0));
@@ -561,7 +575,8 @@ mod tests {
             let lines = view.task(task).unwrap().map(|state| state.lines);
             (lines, view.counts().unwrap().idempotency_keys, view.timers_trimmed_until())
         };
-        let (context, trimmed_until) = (Arc::new(leader_context(&node)), stored().2);
+        let context = Arc::new(leader_context(&node));
+        let trimmed_until = stored().2;
         node.clock.shift(9000);
         collect_garbage(&context, [task].into(), &mut Trims::default(), None).await.unwrap();
         assert_eq!(stored(), (Some(2), 5, trimmed_until));

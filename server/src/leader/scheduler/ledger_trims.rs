@@ -44,7 +44,8 @@ pub(super) async fn trim_ledgers(
     let mut waiting: VecDeque<Trim> = tasks.into_iter().map(begin).collect();
     let mut next_trims = Vec::new();
     while !waiting.is_empty() {
-        let (view, now) = (context.replica.store().view(), context.replica.retention_time());
+        let view = context.replica.store().view();
+        let now = context.replica.retention_time();
         let plans = context.plans.clone();
         let found;
         (found, waiting) = seam::run_blocking(move || (find_excess(&view, &plans, &mut waiting, now), waiting)).await?;
@@ -81,7 +82,8 @@ fn find_excess(
     waiting: &mut VecDeque<Trim>,
     now: Timestamp,
 ) -> StoreResult<Vec<(Trim, LedgerExcess)>> {
-    let (mut found, mut room) = (Vec::new(), knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize);
+    let mut found = Vec::new();
+    let mut room = knob!(RemovedPerEntry, REMOVED_PER_ENTRY) as usize;
     while room > 0
         && let Some(trim) = waiting.pop_front()
     {

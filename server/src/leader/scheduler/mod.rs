@@ -368,7 +368,8 @@ impl LeaderTerm {
     fn reload(&mut self) {
         let view = self.context.replica.store().view();
         let now = self.context.clock.now();
-        (self.read_index, self.seen_until) = (view.index(), view.time());
+        self.read_index = view.index();
+        self.seen_until = view.time();
         self.window = Window::new(now);
         self.due_queue.clear();
         self.backlog = Backlog::new(&view, now, self.context.config.catch_up_rate);

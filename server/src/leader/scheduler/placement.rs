@@ -122,7 +122,8 @@ impl Placement {
     /// Returns the status of every node. The leader counts itself as seen at `now`.
     fn peer_statuses(&self, replica: &Replica, now: Instant) -> BTreeMap<NodeId, PeerStatus> {
         let mut peers = replica.peer_statuses();
-        let (incarnation, drains) = (replica.incarnation(), replica.is_draining());
+        let incarnation = replica.incarnation();
+        let drains = replica.is_draining();
         let own_status = PeerStatus {
             last_seen: now,
             incarnation,
@@ -175,7 +176,8 @@ impl Placement {
     }
 
     fn mark_lost(&mut self, lost: NodeId) {
-        let (early, left) = (planted!(LeaseBeforeFence), planted!(LostNodeGivenShards));
+        let early = planted!(LeaseBeforeFence);
+        let left = planted!(LostNodeGivenShards);
         if early || left {
             return;
         }
@@ -612,7 +614,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn changes_are_proposed_one_at_a_time_from_current_tables() {
         let node = OneNode::start().await;
-        let (context, mut proposals) = (leader_context(&node), Proposals::default());
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
         let mut placement = Placement::new(NodeId(1), None, context.clock.instant());
         let mut tick = |placement: &mut Placement| {
             placement.tick(&context, &mut proposals).unwrap();
@@ -635,7 +638,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn pending_loss_clears_when_the_tables_show_the_fence() {
         let node = OneNode::start().await;
-        let (context, mut proposals) = (leader_context(&node), Proposals::default());
+        let context = leader_context(&node);
+        let mut proposals = Proposals::default();
         let up = |id, incarnation| Command::NodeUp { node: NodeId(id), incarnation, shards: Vec::new() };
         node.write(up(1, node.replica.incarnation())).await;
         // This node has led for an hour without a heartbeat from node 2.

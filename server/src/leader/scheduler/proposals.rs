@@ -286,7 +286,8 @@ impl Proposals {
     pub fn submit(&mut self, proposal: Proposal, replica: &Replica, clock: &Clock) {
         self.in_flight_due.extend(proposal.first_due);
         self.items_in_flight += proposal.due_times.len();
-        let (replica, clock) = (replica.clone(), clock.clone());
+        let replica = replica.clone();
+        let clock = clock.clone();
         self.in_flight.push(Box::pin(async move {
             let result = if planted!(DecisionOutlivesTerm) {
                 propose_detached(replica, proposal.lane, proposal.commands.clone()).await

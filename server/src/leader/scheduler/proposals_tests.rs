@@ -49,7 +49,8 @@ fn placement_goes_first_and_expiries_last_in_one_batch() {
         proposals.expire(TaskId(task), due);
     }
     proposals.fire([line(7)], non_urgent(due, start));
-    let (lane, source) = (Lane::Fire, Source::Placement);
+    let lane = Lane::Fire;
+    let source = Source::Placement;
     proposals.push(Proposal {
         lane,
         commands: Vec::new(),
@@ -134,7 +135,9 @@ fn proposal_that_went_stale_in_the_queue_is_redone() {
     let start = campanile_seam::Clock::system().instant();
     let mut proposals = Proposals::default();
     let commands = vec![Command::Fire { lines: vec![line(1)] }];
-    let (lane, source, first_due) = (Lane::Backlog, Source::Backlog, Some(due));
+    let lane = Lane::Backlog;
+    let source = Source::Backlog;
+    let first_due = Some(due);
     proposals.push(Proposal { lane, commands, source, first_due, due_times: Vec::new(), decided_at: Some(start) });
     let Some(Step::Abandon(proposal)) = proposals.next(start + MAX_DECISION_AGE, true) else {
         panic!("the stale proposal should be abandoned")
@@ -149,13 +152,15 @@ fn attempt(run: u64) -> AttemptItem {
 }
 
 fn proposal_from(source: Source, commands: Vec<Command>, decided_at: Instant) -> Proposal {
-    let (lane, first_due) = (Lane::Fire, Some(Timestamp::from_millis(1000)));
+    let lane = Lane::Fire;
+    let first_due = Some(Timestamp::from_millis(1000));
     Proposal { lane, commands, source, first_due, due_times: Vec::new(), decided_at: Some(decided_at) }
 }
 
 #[test]
 fn fresh_stale_and_redone_batches_are_all_bounded() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
     let lines = || (0..=ITEMS_PER_COMMAND as u64).map(line);
     let mut fresh = Proposals::default();
     fresh.fire(lines(), non_urgent(due, start));
@@ -173,7 +178,8 @@ fn fresh_stale_and_redone_batches_are_all_bounded() {
 
 #[test]
 fn urgent_items_have_twice_the_capacity() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
     let cases = [
         (MAX_QUEUED_ITEMS - 1, 0, [true, true]),
         (MAX_QUEUED_ITEMS, 0, [false, true]),
@@ -182,7 +188,8 @@ fn urgent_items_have_twice_the_capacity() {
         (0, MAX_QUEUED_EXPIRIES, [true, true]),
     ];
     for (lines, expiries, expected) in cases {
-        let (mut proposals, fires) = (Proposals::default(), lines as u64 / 2);
+        let mut proposals = Proposals::default();
+        let fires = lines as u64 / 2;
         proposals.fire((0..fires).map(line), non_urgent(due, start));
         proposals.attempt((fires..lines as u64).map(attempt), non_urgent(due, start));
         (0..expiries).for_each(|_| proposals.expire(TaskId(1), due));
@@ -193,7 +200,8 @@ fn urgent_items_have_twice_the_capacity() {
 
 #[test]
 fn proposals_in_flight_are_bounded() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
     let mut proposals = Proposals::default();
     proposals.fire([line(1), line(2)], non_urgent(due, start));
     for _ in 1..MAX_IN_FLIGHT {
@@ -207,7 +215,8 @@ fn proposals_in_flight_are_bounded() {
 
 #[test]
 fn urgent_items_keep_their_order() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
     let mut proposals = Proposals::default();
     proposals.fire([line(3), line(4)], non_urgent(due, start));
     proposals.fire([line(1), line(2)], DecisionInfo { wake_at: due, decided_at: start, urgent: true });
@@ -244,7 +253,8 @@ fn first_due_covers_every_queue() {
 
 #[test]
 fn failure_handling_depends_on_the_source() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
     for (source, queued, to_redo) in [(Source::Wheel, 1, 0), (Source::Backlog, 0, 1), (Source::Placement, 0, 0)] {
         let mut proposals = Proposals::default();
         let proposal = proposal_from(source, vec![Command::Attempts { lines: vec![attempt(7)] }], start);
@@ -259,7 +269,8 @@ fn failure_handling_depends_on_the_source() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_proposal_waits_before_the_retry() {
     let node = OneNode::start().await;
-    let (start, mut proposals) = (node.clock.instant(), Proposals::default());
+    let start = node.clock.instant();
+    let mut proposals = Proposals::default();
     // Larger than the size limit of an entry.
     let oversized = Command::CreateNamespace { namespace: "x".repeat(9 << 20) };
     proposals.submit(proposal_from(Source::Wheel, vec![oversized], start), &node.replica, &node.clock);
@@ -270,7 +281,8 @@ async fn rejected_proposal_waits_before_the_retry() {
 
 #[test]
 fn only_on_time_proposals_measure_latency() {
-    let (start, span) = (campanile_seam::Clock::system().instant(), Duration::from_millis(7));
+    let start = campanile_seam::Clock::system().instant();
+    let span = Duration::from_millis(7);
     let latencies = [Source::Wheel, Source::Backlog, Source::Placement].map(|source| {
         let finished =
             ProposalResult { source, proposal: proposal_from(source, Vec::new(), start), result: Ok(Vec::new()) };
@@ -281,8 +293,10 @@ fn only_on_time_proposals_measure_latency() {
 
 #[test]
 fn commit_records_decisions_stale_decisions_and_lateness() {
-    let (due, start) = (Timestamp::from_millis(1000), campanile_seam::Clock::system().instant());
-    let (mut proposals, metrics) = (Proposals::default(), Metrics::default());
+    let due = Timestamp::from_millis(1000);
+    let start = campanile_seam::Clock::system().instant();
+    let mut proposals = Proposals::default();
+    let metrics = Metrics::default();
     proposals.fire([line(1), line(2), line(3)], non_urgent(due, start));
     let proposal = proposed(proposals.next(start, true)).expect("a proposal is ready");
     let finished = ProposalResult { source: Source::Wheel, proposal, result: Ok(vec![Reply::Lines { done: 2 }]) };
@@ -294,7 +308,8 @@ fn commit_records_decisions_stale_decisions_and_lateness() {
 
 #[test]
 fn answered_proposal_releases_only_its_own_due_time() {
-    let (at, start) = (Timestamp::from_millis, campanile_seam::Clock::system().instant());
+    let at = Timestamp::from_millis;
+    let start = campanile_seam::Clock::system().instant();
     let mut proposals = Proposals { in_flight_due: vec![at(1000), at(500), at(1000)], ..Proposals::default() };
     let proposal = proposal_from(Source::Wheel, vec![Command::Fire { lines: vec![line(1)] }], start);
     let finished = ProposalResult { source: Source::Wheel, proposal, result: Ok(vec![Reply::Lines { done: 1 }]) };

@@ -59,7 +59,8 @@ impl Recovery {
             return;
         }
         self.needs_scan = false;
-        let (context, scanning) = (context.clone(), self.scanning.clone());
+        let context = context.clone();
+        let scanning = self.scanning.clone();
         context.replica.supervisor().clone().spawn("recovery", async move {
             let result = async {
                 recover_runs(&context).await?;
@@ -104,7 +105,8 @@ async fn recover_runs(context: &Context) -> StoreResult<()> {
 async fn recover_runs_in(context: &Context, scope: RunScope<'static>) -> StoreResult<()> {
     let mut after = None::<RunId>;
     loop {
-        let (view, now) = (context.replica.store().view(), context.clock.now());
+        let view = context.replica.store().view();
+        let now = context.clock.now();
         // There may be a million live runs, so keep the scan off the leader's async threads.
         let PageScan { lost, unblocked, last } =
             seam::run_blocking(move || scan_page(&view, scope, after, now)).await??;
@@ -113,7 +115,8 @@ async fn recover_runs_in(context: &Context, scope: RunScope<'static>) -> StoreRe
             tracing::info!(attempts = lost.len(), "repeating attempts of a lost node");
             context.metrics.attempts_repeated.inc_by(lost.len() as u64);
         }
-        let (has_unblocked, lines) = (!unblocked.is_empty(), [lost, unblocked]);
+        let has_unblocked = !unblocked.is_empty();
+        let lines = [lost, unblocked];
         let lines = lines.into_iter().filter(|lines| !lines.is_empty());
         let commands: Vec<Command> = lines.map(|lines| Command::Attempts { lines }).collect();
         if !commands.is_empty() {
@@ -142,7 +145,8 @@ async fn recover_runs_in(context: &Context, scope: RunScope<'static>) -> StoreRe
 /// Withdraws nodes that were removed and are lost by now as workers, so that no run waits for them.
 async fn withdraw_removed_nodes(context: &Context) -> StoreResult<()> {
     // Read the members after the tables: a node is a member before it has a row.
-    let (view, status) = (context.replica.store().view(), context.replica.status());
+    let view = context.replica.store().view();
+    let status = context.replica.status();
     let commands = seam::run_blocking(move || -> StoreResult<Vec<Command>> {
         let is_removed = |node: &NodeState| !node.up && status.nodes.iter().all(|member| member.id != node.id);
         let mut commands = Vec::new();
@@ -257,12 +261,14 @@ mod tests {
         let about = AboutWorker { queues: vec![EXEC_QUEUE.into()], ..AboutWorker::default() };
         node.write(Command::HearWorkers { workers: vec![(worker, about)] }).await;
         let parent = node.trigger("all").await;
-        let (expected, action) = (node.run(parent).token, AttemptAction::Parts);
+        let expected = node.run(parent).token;
+        let action = AttemptAction::Parts;
         node.write(Command::Attempts { lines: vec![AttemptItem { run: parent, expected, action }] }).await;
         let task = node.run(parent).parts().expect("the run has a child").tasks[0].0;
         let view = node.replica.store().view();
         let due = view.task(task).unwrap().and_then(|part| part.next).expect("the child has a next occurrence");
-        let (scheduled_at, decision) = (due.scheduled_at, Decision::Fire);
+        let scheduled_at = due.scheduled_at;
+        let decision = Decision::Fire;
         let line = FireItem {
             task,
             version: 1,

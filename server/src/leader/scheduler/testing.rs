@@ -15,7 +15,9 @@ use crate::testing::OneNode;
 /// Returns a context in which the node has always been the leader.
 pub fn leader_context(node: &OneNode) -> Context {
     let config = SchedulerConfig { node: NodeId(1), catch_up_rate: 2000, tick: Duration::from_millis(100) };
-    let (replica, clock, plans) = (node.replica.clone(), node.clock.clone(), node.plans.clone());
+    let replica = node.replica.clone();
+    let clock = node.clock.clone();
+    let plans = node.plans.clone();
     Context { config, replica, clock, plans, metrics: Arc::default(), leader_since: Timestamp::MIN, restored: None }
 }
 
@@ -33,7 +35,8 @@ pub fn decide_all(context: &Context) -> (Vec<Command>, usize) {
     let now = context.clock.now();
     let view = context.replica.store().view();
     let rows = view.timers(None, now.saturating_add(Millis(1)), usize::MAX).expect("a disk");
-    let (mut queue, mut proposals) = (DueQueue::new(now), Proposals::default());
+    let mut queue = DueQueue::new(now);
+    let mut proposals = Proposals::default();
     queue.extend(rows.iter().filter_map(timer_of_row).collect(), now);
     let late = decide_expired(context, &mut queue, now, &mut proposals).expect("a disk");
     (drain_commands(context, &mut proposals), late.len())

@@ -44,7 +44,8 @@ async fn effects_arm_timers_unless_already_read_from_the_tables() {
         Effect::ExpiryArmed { task: TaskId(4), wake_at: at(3) },
         Effect::LeasesArmed { position: LogPosition(5), wake_at: at(4) },
     ];
-    let (already_read, new) = (term.read_index, term.read_index + 1);
+    let already_read = term.read_index;
+    let new = term.read_index + 1;
     for (index, timers) in [(already_read, 0), (new, 4)] {
         let effects = Effects { index, time: at(9), list: list.clone() };
         term.handle_event(EffectEvent::Effects(Arc::new(effects))).unwrap();
@@ -199,7 +200,9 @@ async fn overtaking_timer_has_capacity_and_pauses_the_burst() {
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     assert_eq!(term.context.leader_since, at(0), "earlier worker heartbeats may have been missed");
     term.placement.tick(&term.context, &mut term.proposals).unwrap();
-    let (latency, (version, decision)) = (Duration::from_millis(20), (1, Decision::Fire));
+    let latency = Duration::from_millis(20);
+    let version = 1;
+    let decision = Decision::Fire;
     let line = FireItem {
         task: TaskId(1),
         version,
@@ -266,7 +269,8 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
         run
     };
     // Until its first heartbeat, a lease lasts only a few seconds.
-    let (brief, long) = (claim_run().await, claim_run().await);
+    let brief = claim_run().await;
+    let long = claim_run().await;
     let lines = vec![HeartbeatItem::new(long, node.run(long).token)];
     node.write(Command::Beat(Box::new(Beat { worker, lines }))).await;
     term.fill(node.clock.now()).unwrap();
@@ -277,7 +281,8 @@ async fn clock_jump_does_not_shorten_a_workers_lease() {
         finish_proposals(&mut term).await;
         node.clock.sleep(Duration::from_millis(10)).await;
     }
-    let (leased, now) = (node.run(long), node.clock.now());
+    let leased = node.run(long);
+    let now = node.clock.now();
     assert!(leased.lease().is_some_and(|lease| lease.until < now), "the lease has ended only by the wall clock");
     let timer = (now, long, leased.token);
     let line = super::decide::decide_retry(&term.context, &node.replica.store().view(), timer.0, timer.1, timer.2, now)
@@ -353,9 +358,12 @@ async fn spilled_timers_of_a_burst_become_runs() {
 
     let node = OneNode::start().await;
     // A full wheel loads this many timers in one step.
-    let (loaded, spilled) = (CAPACITY / 400, 50);
+    let loaded = CAPACITY / 400;
+    let spilled = 50;
     let puts = (0..loaded + spilled).map(|number| {
-        let (node, name, spec) = (&node, format!("t-{number}"), webhook(vec![Schedule::At(at(10))]));
+        let node = &node;
+        let name = format!("t-{number}");
+        let spec = webhook(vec![Schedule::At(at(10))]);
         async move { node.put(&name, spec).await }
     });
     futures::future::join_all(puts).await;
@@ -389,7 +397,8 @@ async fn stale_decisions_are_redone_or_sent_to_the_backlog() {
     node.clock.shift(20_000);
     let long_ago = node.clock.instant() - Duration::from_secs(10);
     let line = |task, due| {
-        let (version, decision) = (1, Decision::Fire);
+        let version = 1;
+        let decision = Decision::Fire;
         FireItem {
             task,
             version,
@@ -424,7 +433,8 @@ async fn effects_that_can_strand_runs_request_a_recovery_scan() {
     let node = OneNode::start().await;
     let mut term = LeaderTerm::begin(&Arc::new(super::testing::leader_context(&node)), None).unwrap();
     let ready = |queue: &str| {
-        let (namespace, queue) = ("default".into(), queue.into());
+        let namespace = "default".into();
+        let queue = queue.into();
         Effect::QueueReady { namespace, queue, selectors: Vec::new() }
     };
     let cases = [

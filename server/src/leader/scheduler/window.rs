@@ -264,7 +264,9 @@ mod tests {
         for secs in [10, 29, 31, 90] {
             node.put(&format!("read-{secs}"), once(secs)).await;
         }
-        let (mut window, mut expired, mut filled) = (Window::new(at(0)), Vec::new(), Vec::new());
+        let mut window = Window::new(at(0));
+        let mut expired = Vec::new();
+        let mut filled = Vec::new();
         for now in 0..=100 {
             if window.needs_fill(at(now)) {
                 window.fill(&node.replica.store().view(), at(-10), at(now), 0).unwrap();
@@ -295,7 +297,8 @@ mod tests {
 
     #[test]
     fn empty_window_sleeps_a_second_or_until_its_edge() {
-        let (window, after) = (empty_window(), |millis| at(0).saturating_add(Millis(millis)));
+        let window = empty_window();
+        let after = |millis| at(0).saturating_add(Millis(millis));
         for (millis, sleeps) in [(0, 1000), (29_000, 1000), (29_001, 999), (30_000, 0), (31_000, 0)] {
             assert_eq!(window.until_due(after(millis), true), Duration::from_millis(sleeps), "{millis} ms later");
         }
@@ -315,7 +318,8 @@ mod tests {
 
     #[test]
     fn full_window_stops_filling_and_keeps_the_earliest_timers() {
-        let (store, mut window) = (Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap(), empty_window());
+        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+        let mut window = empty_window();
         let last_loaded = TimerKey { wake_at: at(27), timer: Timer::Expire(TaskId(9)) };
         assert!(window.spilled.spill_if_dense(at(27), last_loaded).is_some() && window.advance(at(1)).is_empty());
         let arm = |window: &mut Window, count: usize, secs| {
@@ -373,10 +377,14 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn full_wheel_reads_small_pages_and_resumes_at_its_edge() {
-        let (node, few, half) = (OneNode::start().await, CAPACITY / 400, CAPACITY / 2);
+        let node = OneNode::start().await;
+        let few = CAPACITY / 400;
+        let half = CAPACITY / 2;
         let due = |index: usize| at(10).saturating_add(Millis(index as u64));
         let puts = (0..=few).map(|index| {
-            let (node, name, spec) = (&node, format!("t-{index}"), webhook(vec![Schedule::At(due(index))]));
+            let node = &node;
+            let name = format!("t-{index}");
+            let spec = webhook(vec![Schedule::At(due(index))]);
             async move { node.put(&name, spec).await }
         });
         let tasks = futures::future::join_all(puts).await;
@@ -393,7 +401,9 @@ mod tests {
                 // The last timer read is armed again. The next one is ignored, because it will be read from disk.
                 for index in [last, few] {
                     let next = Next { scheduled_at: due(index), due_at: due(index) };
-                    let (version, one_shot, grace) = (1, true, Millis(0));
+                    let version = 1;
+                    let one_shot = true;
+                    let grace = Millis(0);
                     let timer = TaskTimer { version, next, one_shot, period: None, paused: false, grace };
                     window.arm_task(tasks[index], due(index), timer);
                 }
@@ -407,15 +417,19 @@ mod tests {
     async fn spilled_range_is_read_when_due() {
         let node = OneNode::start().await;
         // A full wheel loads this many timers in one step.
-        let (loaded, shortly_after) = (CAPACITY / 400, at(10).saturating_add(Millis(50)));
+        let loaded = CAPACITY / 400;
+        let shortly_after = at(10).saturating_add(Millis(50));
         let dense = loaded + 50;
         let dues = std::iter::repeat_n(at(10), dense).chain([shortly_after, at(20)]);
         let puts = dues.enumerate().map(|(number, due)| {
-            let (node, name, spec) = (&node, format!("t-{number}"), webhook(vec![Schedule::At(due)]));
+            let node = &node;
+            let name = format!("t-{number}");
+            let spec = webhook(vec![Schedule::At(due)]);
             async move { node.put(&name, spec).await }
         });
         futures::future::join_all(puts).await;
-        let (view, mut window) = (node.replica.store().view(), Window::new(at(0)));
+        let view = node.replica.store().view();
+        let mut window = Window::new(at(0));
         window.fill(&view, at(0), at(0), CAPACITY).unwrap();
         assert_eq!(window.len(), loaded + 1, "the timer after the spilled range is loaded too");
         let expired = [at(9), at(10), shortly_after, at(20)].map(|now| {

@@ -123,13 +123,15 @@ impl Batch {
 
     fn push(&mut self, run: RunId, evaluation: Evaluation) {
         let (results, bytes) = evaluation.size();
-        (self.results, self.bytes) = (self.results + results, self.bytes + bytes);
+        self.results = self.results + results;
+        self.bytes = self.bytes + bytes;
         self.items.push((run, evaluation));
     }
 
     /// Evaluates `if`, then `for_each`, then `with`.
     fn start(&mut self, run: &WorkflowRun, key: StepKey) -> Result<StepStart, Failure> {
-        let (step, is_undo) = (self.view.compiled_step(run, key.step)?, key.is_undo());
+        let step = self.view.compiled_step(run, key.step)?;
+        let is_undo = key.is_undo();
         let action = step.action(is_undo);
         let with = action.with.as_ref();
         let is_unneeded = run.recovery.options.may_be_stale && self.view.step_row(run.id, key)?.history.is_unneeded;
@@ -185,7 +187,8 @@ impl Batch {
             let input = row.work.input.map(|input| (input, run.input_run(step.numbered(key.step), &row)));
             earlier.push(EarlierItem { value, input });
         }
-        let (list, references) = (list.items(), template.references());
+        let list = list.items();
+        let references = template.references();
         let mut variables = Variables { view: &self.view, run, key: Some(key), bytes: 0 };
         let Ok(mut scope) = variables.scope(&self.engine, &references)? else { return Ok(Vec::new()) };
         let max = knob!(EvaluationsPerEntry, MAX_RESULTS);
@@ -240,7 +243,8 @@ impl Batch {
         let runs = self.run_variables(run, key, with, items.clone().map(|(_, item)| item))?;
         let payloads = self.with_scope(run, Some(key), "with", with, |scope, template| {
             let mut runs = runs.iter().cloned();
-            let (mut payloads, mut bytes) = (Vec::new(), 0);
+            let mut payloads = Vec::new();
+            let mut bytes = 0;
             for (index, item) in items.clone() {
                 scope.set(Variable::Index, Json::from_value(&index.into()));
                 scope.set(Variable::Item, item.as_str().parse().unwrap_or_else(|_| Json::null()));
@@ -265,12 +269,13 @@ impl Batch {
         with: &Json,
         items: impl Iterator<Item = Text<'t>>,
     ) -> StoreResult<Vec<Json>> {
-        let (view, references) =
-            (&self.view, run.retry.as_ref().and_then(|_| Some(Template::parse(with).ok()?.references())));
+        let view = &self.view;
+        let references = run.retry.as_ref().and_then(|_| Some(Template::parse(with).ok()?.references()));
         let Some(references) = references.filter(|it| it.variables.contains(&Variable::Run)) else {
             return Ok(Vec::new());
         };
-        let (step, whole) = (view.compiled_step(run, key.step)?, view.step_row(run.id, key)?);
+        let step = view.compiled_step(run, key.step)?;
+        let whole = view.step_row(run.id, key)?;
         let variable = |item: Text<'_>| {
             let item = item.as_str().parse().unwrap_or_else(|_| Json::null());
             let mut row = view.carried_row(run.id, key.step, &item)?.unwrap_or_default();

@@ -30,7 +30,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs the evaluator whenever this node leads, until the node stops.
 pub async fn run(replica: Replica, clock: Clock) -> StoreResult<()> {
-    let (mut leadership, mut engine) = (replica.leadership(), None);
+    let mut leadership = replica.leadership();
+    let mut engine = None;
     loop {
         let current = *leadership.borrow_and_update();
         tokio::select! {
@@ -73,7 +74,8 @@ async fn evaluate_as_leader(replica: &Replica, clock: &Clock, engine: &mut Optio
     let is_relevant = |effect: &Effect| matches!(effect, Effect::EvaluationNeeded { .. });
     let mut effects = replica.subscribe("evaluator", EFFECT_BUFFER, is_relevant);
     let mut pending = Pending { runs: BTreeSet::new(), unread_from: Some(RunId(0)), next: RunId(0) };
-    let (mut waits, mut checked_at) = (Waits::default(), clock.instant());
+    let mut waits = Waits::default();
+    let mut checked_at = clock.instant();
     loop {
         if pending.runs.is_empty() && pending.unread_from.is_none() {
             let next = effects.next();
@@ -84,7 +86,9 @@ async fn evaluate_as_leader(replica: &Replica, clock: &Clock, engine: &mut Optio
             }
         }
         if waits.is_holding && pending.unread_from.is_none() && clock.instant() >= checked_at + HOLD_INTERVAL {
-            (waits.is_holding, pending.unread_from, checked_at) = (false, Some(RunId(0)), clock.instant());
+            waits.is_holding = false;
+            pending.unread_from = Some(RunId(0));
+            checked_at = clock.instant();
         }
         while let Some(event) = effects.next().now_or_never().flatten() {
             pending.add(event);

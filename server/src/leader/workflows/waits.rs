@@ -30,7 +30,9 @@ impl Waits {
     /// Prepares for the checks of a new view.
     pub fn begin_batch(&mut self, term: u64, now: Timestamp) {
         self.leads_since = if term == self.term { self.leads_since } else { now };
-        (self.term, self.now, self.source_waits) = (term, now, BTreeMap::new());
+        self.term = term;
+        self.now = now;
+        self.source_waits = BTreeMap::new();
         self.searched.retain(|_, (until, _)| now < *until);
     }
 
@@ -41,7 +43,8 @@ impl Waits {
         run: &WorkflowRun,
         (step, row, key): (u32, &StepRow, EventKey),
     ) -> StoreResult<Option<Evaluation>> {
-        let (namespace, definition) = (&run.context.namespace, view.compiled_step(run, step)?);
+        let namespace = &run.context.namespace;
+        let definition = view.compiled_step(run, step)?;
         let mut event = None;
         if let Some(((own, late), wait)) = run.recovery.late.zip(definition.event()) {
             let fresh = || (self.now.saturating_add(SEARCHED_KEPT), Withdrawals::of_every_event());

@@ -98,7 +98,8 @@ impl Service {
         if !request.confirm || self.view().level() < campanile_model::since!(ClaimsAhead) {
             request.ahead = 0;
         }
-        let (completions, heartbeats) = (take(&mut request.completions), take(&mut request.heartbeats));
+        let completions = take(&mut request.completions);
+        let heartbeats = take(&mut request.heartbeats);
         if completions.is_empty() && heartbeats.is_empty() {
             self.end_earlier_requests(&namespace, &request).await;
             return self.claim_runs(by, namespace, request, Effort::Thorough).await;
@@ -313,7 +314,8 @@ impl Service {
             return Err(ServiceError::new(Code::NoLeader, "this node knows of no leader"));
         }
         let mut response = ClaimResponse::new(Vec::new(), knob!(ConfirmWithin, limits::CONFIRM_WITHIN));
-        (response.cancelled, response.order) = (cancelled, mode);
+        response.cancelled = cancelled;
+        response.order = mode;
         Ok(response)
     }
 
@@ -388,7 +390,8 @@ impl Service {
     fn claimable(&self, namespace: &str, queue: &str, labels: Option<&Labels>) -> ServiceResult<u64> {
         let Some(claimable) = self.view().claimable(namespace, queue, labels, self.clock.now())? else { return Ok(0) };
         if let Some(wait) = claimable.opens_in {
-            let (at, is_leader) = (self.clock.instant() + wait.to_std(), self.replica.leadership().borrow().is_leader);
+            let at = self.clock.instant() + wait.to_std();
+            let is_leader = self.replica.leadership().borrow().is_leader;
             self.waiters.wake_when_rate_allows(namespace, queue, at, is_leader);
         }
         Ok(claimable.runs)
@@ -449,8 +452,11 @@ impl Service {
         }
         // The worker counts the lease from when it sent the request, so add the whole seconds that it waited here.
         let waited = Millis::from_secs(waited.as_secs());
-        let (view, mut definitions) = (self.view(), Definitions::new());
-        let (mut runs, mut surplus, mut bytes) = (Vec::with_capacity(reply.runs.len()), Vec::new(), 0);
+        let view = self.view();
+        let mut definitions = Definitions::new();
+        let mut runs = Vec::with_capacity(reply.runs.len());
+        let mut surplus = Vec::new();
+        let mut bytes = 0;
         let mut beat_within = knob!(ConfirmWithin, limits::CONFIRM_WITHIN);
         for claimed in reply.runs.chunks(READ_BATCH) {
             let ids: Vec<RunId> = claimed.iter().map(|claimed| claimed.run).collect();

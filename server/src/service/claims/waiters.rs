@@ -142,7 +142,8 @@ impl State {
             let worker = WorkerName { namespace: queue.0.clone(), name: name.to_owned() };
             for waiter in self.workers.get(&worker).into_iter().flat_map(BTreeMap::values) {
                 let mut state = waiter.state();
-                (state.woken, state.woken_again) = (true, true);
+                state.woken = true;
+                state.woken_again = true;
                 drop(state);
                 waiter.notify.notify_one();
             }
@@ -396,7 +397,8 @@ impl Waiters {
 
     /// Returns the workers that have waited here since the last call, including those still waiting.
     pub fn take_seen(&self) -> Vec<(WorkerName, AboutWorker)> {
-        let (mut registry, mut still_here) = (self.lock(), Registrations::new());
+        let mut registry = self.lock();
+        let mut still_here = Registrations::new();
         for (worker, entry) in &registry.workers {
             entry.values().for_each(|waiter| record(&mut still_here, worker, waiter.info.clone()));
         }
@@ -473,7 +475,8 @@ impl WaitHandle {
     pub fn claim_succeeded(&self) {
         self.waiters.lock().end_claim(&self.queues, &self.waiter, false);
         let mut state = self.waiter.state();
-        (state.woken, state.woken_again) = (false, false);
+        state.woken = false;
+        state.woken_again = false;
     }
 
     /// Ends a check that got no runs. Clears the wake-ups from before the check, and makes the waiter idle.

@@ -27,7 +27,8 @@ impl Service {
         let mut last_scan = None::<(Instant, u64)>;
         loop {
             self.clock.sleep(POLL_INTERVAL).await;
-            let (now, generation) = (self.clock.instant(), self.vault.generation());
+            let now = self.clock.instant();
+            let generation = self.vault.generation();
             let lacks_keys = !self.vault.missing().is_empty();
             info.send_if_modified(|info| std::mem::replace(&mut info.lacks_keys, lacks_keys) != lacks_keys);
             let interval = if lacks_keys { SCAN_INTERVAL_WHILE_MISSING } else { SCAN_INTERVAL };
@@ -50,9 +51,11 @@ impl Service {
 
     /// Scans all secrets for missing keys. Even the namespaces are read on the scan threads, because there may be many.
     async fn find_missing_keys(&self) -> StoreResult<BTreeSet<String>> {
-        let (mut missing, mut after) = (BTreeSet::new(), None);
+        let mut missing = BTreeSet::new();
+        let mut after = None;
         loop {
-            let (vault, mut found) = (self.vault.clone(), missing.clone());
+            let vault = self.vault.clone();
+            let mut found = missing.clone();
             let read = self.read_in_background(move |view| {
                 let namespaces = if after.is_none() { view.namespaces()? } else { BTreeMap::new() };
                 for namespace in namespaces.into_keys() {

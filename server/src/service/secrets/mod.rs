@@ -113,7 +113,8 @@ impl Service {
 
     /// On the leader, reseals all secrets, one at a time, after the active key changes. Never returns.
     pub async fn run_key_rotation(self) -> Result<(), StoreError> {
-        let (mut last, mut stalled) = (None, None::<StalledRotation>);
+        let mut last = None;
+        let mut stalled = None::<StalledRotation>;
         loop {
             self.clock.sleep(POLL_INTERVAL).await;
             let leadership = *self.replica.leadership().borrow();
@@ -129,7 +130,8 @@ impl Service {
             if !leadership.ready {
                 continue;
             }
-            let (now, key_generation) = (self.clock.instant(), self.vault.generation());
+            let now = self.clock.instant();
+            let key_generation = self.vault.generation();
             let previous = stalled.take().filter(|previous| previous.target == target);
             if previous
                 .as_ref()
@@ -139,7 +141,8 @@ impl Service {
                 continue;
             }
             let view = self.view();
-            let (mut is_complete, mut failures) = (true, Vec::new());
+            let mut is_complete = true;
+            let mut failures = Vec::new();
             for namespace in view.namespaces()?.into_keys() {
                 for (name, secret) in view.secrets(&namespace)? {
                     match self.reseal_secret(&namespace, name.clone(), secret).await {
@@ -155,7 +158,8 @@ impl Service {
                 self.vault.know_missing(BTreeSet::new());
             } else if is_complete {
                 // Another node may have the missing key, so do not report that any key can be removed.
-                let (key, names) = (&target.0, failures.join("; "));
+                let key = &target.0;
+                let names = failures.join("; ");
                 if previous.is_none_or(|previous| previous.names != names) {
                     tracing::warn!(key, lost = names, "these secrets cannot be sealed with this key; all others are");
                 }
@@ -182,7 +186,8 @@ impl Service {
     /// Returns true only if the pass found nothing to reseal: during a pass, the log may copy an old ciphertext into a
     /// new task.
     async fn reseal_tasks(&self, term: u64, failures: &mut Vec<String>) -> StoreResult<bool> {
-        let (mut after, mut is_complete) = (None, true);
+        let mut after = None;
+        let mut is_complete = true;
         while self.replica.leadership().borrow().term == term {
             let (page, last) = self.read_in_background(move |view| view.all_specs(after, SCAN_BATCH)).await?;
             for ((task, version), mut spec) in page {
@@ -218,7 +223,8 @@ impl Service {
         if new == secret {
             return Ok(true);
         }
-        let (namespace, instead_of) = (namespace.to_owned(), Some(secret.value));
+        let namespace = namespace.to_owned();
+        let instead_of = Some(secret.value);
         let put = Command::PutSecret { namespace, name, secret: Box::new(new), instead_of };
         let _ = self.write(&Principal::cluster(), put).await;
         Ok(false)
@@ -248,7 +254,8 @@ mod tests {
         node.put("a", TaskSpec::plain(Vec::new(), Target::Http(http))).await;
         vault.replace(vault_keys("b", &[("a", 1), ("b", 2)])).unwrap();
         let service = Service::new(crate::service::Deps { vault, ..crate::service::Deps::for_test(&node) });
-        let (term, mut failures) = (node.replica.leadership().borrow().term, Vec::new());
+        let term = node.replica.leadership().borrow().term;
+        let mut failures = Vec::new();
         for is_complete in [false, true] {
             assert_eq!(service.reseal_tasks(term, &mut failures).await.unwrap(), is_complete);
         }

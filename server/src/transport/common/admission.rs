@@ -122,7 +122,8 @@ impl BatchLimiter {
     pub fn admit<'a>(&'a self, namespace: &'a str, body: &Body) -> Option<BatchPermit<'a>> {
         let max_bytes = limits::BATCH_BODY_BYTES as u64;
         let needed = units(body.size_hint().upper().unwrap_or(max_bytes).min(max_bytes));
-        let (mut all, unused) = (self.usage(), Usage::default());
+        let mut all = self.usage();
+        let unused = Usage::default();
         let usage = all.get(namespace).unwrap_or(&unused);
         let namespace_limit =
             units(limits::BATCHES_BYTES as u64) as usize * limits::BATCHES_PER_NAMESPACE / limits::BATCHES;
@@ -226,7 +227,8 @@ pub async fn reject(mut body: Body) -> ServiceError {
 }
 
 fn overloaded() -> ServiceError {
-    let (total, per_namespace) = (limits::BATCHES, limits::BATCHES_PER_NAMESPACE);
+    let total = limits::BATCHES;
+    let per_namespace = limits::BATCHES_PER_NAMESPACE;
     let message = format!(
         "this node is at its limit of concurrent batches ({total} in total, {per_namespace} per namespace, and fewer \
          while they wait for over a second); retry later"
@@ -244,7 +246,8 @@ mod tests {
         let unknown = || Body::from_stream(futures::stream::empty::<Result<bytes::Bytes, std::io::Error>>());
         let fill = |caller: &str| std::iter::from_fn(|| budget.admit(caller, &unknown()).ok()).collect::<Vec<_>>();
         let capacity = limits::BODIES_BYTES / limits::BODY_BYTES;
-        let (first, second) = (fill("a"), fill("b"));
+        let first = fill("a");
+        let second = fill("b");
         assert_eq!([first.len(), second.len()], [capacity / 4 * 3, capacity / 4], "no caller gets the whole budget");
         assert!(budget.admit("c", &Body::from("{}")).unwrap().is_none());
         drop(second);
@@ -257,7 +260,8 @@ mod tests {
     #[tokio::test]
     async fn a_namespace_whose_batch_waits_long_gets_no_large_batch_in() {
         const BYTES: usize = SMALL_BODY_BYTES as usize + 1;
-        let (limiter, large) = (BatchLimiter::default(), Body::from(vec![0; BYTES]));
+        let limiter = BatchLimiter::default();
+        let large = Body::from(vec![0; BYTES]);
         let [mut slow, mut unparsed, mut later] = [(); 3].map(|()| limiter.admit("a", &large).unwrap());
         slow.mark_parsed(clock::instant() - MAX_WAIT);
         assert!(limiter.admit("a", &large).is_none());

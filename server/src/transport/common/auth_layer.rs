@@ -52,11 +52,13 @@ pub async fn authorize_request(api: &Api, request: Request, next: Next) -> Respo
         return ServiceError::new(Code::NotFound, format!("there is no route for {}", parts.uri.path()))
             .into_response();
     };
-    let (mut namespace, mut resource) = (None, None);
+    let mut namespace = None;
+    let mut resource = None;
     for (name, value) in RawPathParams::from_request_parts(&mut parts, &()).await.iter().flatten() {
         (if name == "ns" { &mut namespace } else { &mut resource }).get_or_insert_with(|| hide_tokens(value));
     }
-    let (operation, action) = (listed.unwrap_or(&op::UNKNOWN), [method.as_str(), " ", route.as_str()].concat());
+    let operation = listed.unwrap_or(&op::UNKNOWN);
+    let action = [method.as_str(), " ", route.as_str()].concat();
     let resource = resource.unwrap_or_default();
     let info = RequestInfo { namespace, resource, ..RequestInfo::new(api, &parts, action, operation) };
     let admitting = async { info.admit(api, &parts, info.authenticate(api, &parts).await?).await };
@@ -73,7 +75,8 @@ pub async fn authorize_request(api: &Api, request: Request, next: Next) -> Respo
     }
     // Reject a body whose declared length is too large without waiting for all of it.
     // A hook does that itself, to count the refusal.
-    let (max_bytes, is_hook) = (operation.body_bytes, operation.name == op::RECEIVE_HOOK.name);
+    let max_bytes = operation.body_bytes;
+    let is_hook = operation.name == op::RECEIVE_HOOK.name;
     if !is_hook && body.size_hint().lower() > max_bytes as u64 {
         discard_body(&parts, &mut body, max_bytes).await;
         return too_large(max_bytes).into_response();
@@ -150,7 +153,8 @@ impl RequestInfo {
     pub fn new(api: &Api, parts: &Parts, action: String, operation: &'static Operation) -> Self {
         let peer = parts.extensions.get::<PeerIp>();
         let source = peer.map(|PeerIp(peer)| forwarded::client(*peer, &parts.headers, &api.trusted_proxies));
-        let (reason, request_id) = (audit_header(&parts.headers, REASON), audit_header(&parts.headers, REQUEST_ID));
+        let reason = audit_header(&parts.headers, REASON);
+        let request_id = audit_header(&parts.headers, REQUEST_ID);
         Self { action, operation, namespace: None, resource: String::new(), source, reason, request_id }
     }
 
@@ -163,7 +167,8 @@ impl RequestInfo {
         if self.operation.requirement == Public {
             return Ok(Principal::anonymous().with_address(self.source));
         }
-        let (service, token) = (&api.service, credentials::token(&parts.headers));
+        let service = &api.service;
+        let token = credentials::token(&parts.headers);
         if let Some(token) = token {
             service.auth.fetch_missing_key(token, self.source, service.clock.instant()).await;
         }
@@ -221,17 +226,21 @@ impl RequestInfo {
 
     pub fn record_denial(&self, api: &Api, caller: &str, code: Code) {
         let Self { action, namespace, resource, reason, request_id, .. } = self;
-        let (reason, request_id) = (reason.clone(), request_id.clone());
+        let reason = reason.clone();
+        let request_id = request_id.clone();
         let source = self.source.map(|source| source.to_string());
         let actor = Actor { name: caller.to_owned(), from: source, reason, request: request_id, groups: Vec::new() };
-        let (action, namespace, resource) = (action.clone(), namespace.clone(), resource.clone());
+        let action = action.clone();
+        let namespace = namespace.clone();
+        let resource = resource.clone();
         api.service.auth.record_denial(Denial { actor, action, namespace, resource, code });
     }
 
     /// Checks that an admitted caller still has the permission.
     pub fn recheck(&self, api: &Api, caller: &Principal) -> Result<(), Rejection> {
         let Requirement::Permission(right) = self.operation.requirement else { return Ok(()) };
-        let (view, now) = (api.service.view(), api.service.clock.now());
+        let view = api.service.view();
+        let now = api.service.clock.now();
         api.service.auth.reauthorize(&view, now, caller, right, self.namespace.as_deref())
     }
 

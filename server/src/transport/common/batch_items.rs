@@ -34,7 +34,8 @@ impl WorkerReport<Result<BeatRun, InvalidItem>> {
     /// Renews the leases. An invalid item still renews its lease if its run and fencing token are readable.
     pub async fn heartbeat(self, api: &Api, caller: &Principal, namespace: String) -> ServiceResult<Beaten> {
         let Self { worker, runs } = self;
-        let (mut items, mut invalid) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
+        let mut items = Vec::with_capacity(runs.len());
+        let mut invalid = Vec::with_capacity(runs.len());
         for item in runs {
             let lease = item.as_ref().err().and_then(|item| item.run.zip(item.token));
             items.extend(lease.map(|(run, token)| BeatRun::new(run, token)));
@@ -50,7 +51,8 @@ impl WorkerReport<Result<BeatRun, InvalidItem>> {
         let mut results = api.service.heartbeat(caller, namespace, request).await?.runs.into_iter();
         let item_result = |invalid: Option<InvalidItem>| {
             let Some(InvalidItem { run, token, error }) = invalid else { return results.next() };
-            let (code, detail) = (error.code, ServiceError(error).detail());
+            let code = error.code;
+            let detail = ServiceError(error).detail();
             match run.zip(token) {
                 Some(_) => results
                     .next()

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn the_cookie_counts_only_with_the_session_header() {
-        let (cookie, header) = (("cookie", "city=Köln; campanile_session=cmp_a_b"), (SESSION_HEADER, "1"));
+        let cookie = ("cookie", "city=Köln; campanile_session=cmp_a_b");
+        let header = (SESSION_HEADER, "1");
         assert_eq!(token_of(&[cookie]), None);
         assert_eq!(token_of(&[cookie, header]).as_deref(), Some("cmp_a_b"));
         assert_eq!(token_of(&[cookie, header, ("authorization", "Bearer cmp_c_d")]).as_deref(), Some("cmp_c_d"));

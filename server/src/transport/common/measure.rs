@@ -29,7 +29,8 @@ pub async fn around<F: Future<Output = Response>>(
     respond: impl FnOnce(Request) -> F,
 ) -> Response {
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned()).unwrap_or_default();
-    let (started, span) = (api.service.clock.instant(), begin_span(api, &route, &mut request));
+    let started = api.service.clock.instant();
+    let span = begin_span(api, &route, &mut request);
     let is_stale = request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "consistency=stale"));
     let staleness = if is_stale { Some(api.service.staleness().await) } else { None };
     let mut response = respond(request).await;
@@ -62,7 +63,8 @@ fn begin_span(api: &Api, route: &str, request: &mut Request) -> Option<Span> {
     if !http_route.starts_with("/v1/") || (parent.is_none() && (is_read || is_of_worker)) {
         return None;
     }
-    let (context, now) = (api.service.tracer.sample_request(parent)?, api.service.clock.now());
+    let context = api.service.tracer.sample_request(parent)?;
+    let now = api.service.clock.now();
     request.headers_mut().insert("traceparent", context.traceparent().try_into().ok()?);
     if parent.is_none() {
         request.headers_mut().remove("tracestate");

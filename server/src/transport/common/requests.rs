@@ -37,6 +37,7 @@ pub async fn change_runs(
     let after = extract::page_position(&list, selection.page_token.as_deref())?;
     let (runs, next) = api.service.change_runs(caller, namespace, action, selection, after).await?;
     let mut page = SelectedRuns::default();
-    (page.runs, page.next_page_token) = (runs, next.map(|position| extract::page_token(&list, &position)));
+    page.runs = runs;
+    page.next_page_token = next.map(|position| extract::page_token(&list, &position));
     Ok(page)
 }

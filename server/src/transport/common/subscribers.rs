@@ -32,7 +32,8 @@ pub struct SubscriberSlot {
 impl Subscribers {
     /// Acquires a slot for the named caller. Unnamed callers cannot be told apart, so together they may use every slot.
     pub fn acquire(&self, caller: Option<&str>) -> ServiceResult<SubscriberSlot> {
-        let (mut counts, name) = (self.counts(), caller.unwrap_or_default());
+        let mut counts = self.counts();
+        let name = caller.unwrap_or_default();
         let free = knob!(EventStreams, limits::EVENT_STREAMS).saturating_sub(counts.values().sum());
         let held = counts.get(name).copied().unwrap_or_default();
         if free == 0 || (caller.is_some() && held >= FREE_SLOTS_MULTIPLE * free) {

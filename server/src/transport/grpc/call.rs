@@ -139,7 +139,8 @@ fn address(info: &mut RequestInfo, namespace: String, resource: &str) -> String 
     // A message is far larger than a path can be.
     let for_log = |text: &str| hide_tokens(&text[..text.floor_char_boundary(limits::NAME_BYTES)]);
     let namespace = if namespace.is_empty() { campanile_model::DEFAULT_NAMESPACE.to_owned() } else { namespace };
-    (info.namespace, info.resource) = (Some(for_log(&namespace)), for_log(resource));
+    info.namespace = Some(for_log(&namespace));
+    info.resource = for_log(resource);
     namespace
 }
 
@@ -212,7 +213,8 @@ pub async fn admit_stream(State(api): State<Api>, request: Request, next: Next) 
     };
     match admitting.await {
         Ok(call) => {
-            let (left, clock) = (call.time_left(), call.api.service.clock.clone());
+            let left = call.time_left();
+            let clock = call.api.service.clock.clone();
             let response = call.run(parts, body, next).await;
             let Some(left) = left else { return response };
             response.map(|body| end_at_deadline(body, async move { clock.sleep(left).await }))
@@ -240,7 +242,8 @@ fn end_at_deadline(body: Body, expired: impl Future<Output = ()> + Send + 'stati
 
 /// Reads the only message of a request, with its prefix. A large message counts against the caller's budget meanwhile.
 async fn read_frame(api: &Api, caller: &Principal, body: &mut Body, max_bytes: usize) -> Result<Bytes, Status> {
-    let (mut frame, mut expected) = (BytesMut::new(), None);
+    let mut frame = BytesMut::new();
+    let mut expected = None;
     while let Some(chunk) = body.frame().await {
         frame.extend_from_slice(&chunk.map_err(malformed)?.into_data().unwrap_or_default());
         if expected.is_none()

@@ -147,10 +147,12 @@ impl Subscription {
         };
         let after = optional(request.after).map(|after| after.parse::<EventId>()).transpose();
         let after = after.map_err(|error| ServiceError::field(Code::InvalidField, "after", error.to_string()))?;
-        let (api, namespace) = (&call.api, call.namespace.clone());
+        let api = &call.api;
+        let namespace = call.namespace.clone();
         let slot = api.subscribers.admit(&api.service, &call.caller)?;
         let (watch, current) = api.service.start_watch(&call.caller, namespace, subject, after).await?;
-        let (keep_alive_at, position) = (api.service.clock.instant(), watch.position);
+        let keep_alive_at = api.service.clock.instant();
+        let position = watch.position;
         let mut subscription = Self { call, id, watch, slot, ready: VecDeque::new(), keep_alive_at, is_over: false };
         // Resuming from here would skip the current state, so only that message has the position.
         subscription.push(current.is_none().then_some(position), Some(Item::Subscribed(pb::Subscribed {})));

@@ -32,7 +32,8 @@ pub const STATES: [(RunState, pb::RunState); 8] = [
 impl Runs for Handlers {
     async fn get(&self, request: Request<pb::RunsGetRequest>) -> Answer<pb::RunsGetResponse> {
         let (call, message) = Call::of(request)?;
-        let (id, wait) = (parse_run(&message.run)?, call.wait(message.wait)?);
+        let id = parse_run(&message.run)?;
+        let wait = call.wait(message.wait)?;
         let view = call.api.service.get_run(&call.caller, &call.namespace, id, wait, Consistency::Linearizable).await?;
         wait.map_or(Ok(()), |_| call.recheck())?;
         Ok(Response::new(pb::RunsGetResponse { run: Some(run(view)) }))
@@ -45,7 +46,9 @@ impl Runs for Handlers {
         let filters = if is_filtered { format!("{run_labels:?}{delayed:?}") } else { String::new() };
         let paging = Paging::new(format!("runs/{}/{task}?{state}{filters}", call.namespace), page_size, page_token)?;
         let state = read_state("state", state)?;
-        let (service, after, max) = (&call.api.service, paging.after.clone(), paging.max);
+        let service = &call.api.service;
+        let after = paging.after.clone();
+        let max = paging.max;
         let (runs, next) = if task.is_empty() || is_filtered {
             let filter = RunFilter {
                 namespace: call.namespace,
@@ -119,13 +122,16 @@ async fn change_matching(
     for state in message.states {
         selection.states.extend(read_state("states", state)?);
     }
-    (selection.task, selection.delayed) = (optional(message.task), message.delayed);
-    (selection.run_labels, selection.labels) = (message.run_labels, message.labels);
+    selection.task = optional(message.task);
+    selection.delayed = message.delayed;
+    selection.run_labels = message.run_labels;
+    selection.labels = message.labels;
     (selection.since, selection.until) =
         (read_timestamp("since", message.since)?, read_timestamp("until", message.until)?);
-    (selection.all, selection.dry_run) = (message.all, message.dry_run);
-    (selection.max, selection.page_token) =
-        ((message.page_size > 0).then_some(message.page_size), optional(message.page_token));
+    selection.all = message.all;
+    selection.dry_run = message.dry_run;
+    selection.max = (message.page_size > 0).then_some(message.page_size);
+    selection.page_token = optional(message.page_token);
     let page =
         change_runs(&api, &caller, namespace, action, selection).await.map_err(rename_field("max", "page_size"))?;
     let runs = page.runs.into_iter().map(|item| pb::SelectedRun {

@@ -22,7 +22,8 @@ struct Cause(Code);
 
 impl From<ServiceError> for Status {
     fn from(error: ServiceError) -> Self {
-        let (code, problem) = (error.0.code, error.problem());
+        let code = error.0.code;
+        let problem = error.problem();
         let shorten = |text| campanile_model::text::shorten(text, MESSAGE_BYTES);
         let mut status = Self::new(grpc_code(code), shorten(error.detail()));
         let trailers = [

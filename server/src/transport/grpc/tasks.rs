@@ -23,7 +23,8 @@ impl Tasks for Handlers {
             return Err(ServiceError::field(Code::InvalidField, "name", "the name must not be empty").into());
         }
         let definition = read_definition(&call.api, definition_json.into()).await?;
-        let (task, mode) = (call.task(name), if_version.map_or(PutMode::Upsert, PutMode::UpdateVersion));
+        let task = call.task(name);
+        let mode = if_version.map_or(PutMode::Upsert, PutMode::UpdateVersion);
         let request = PutRequest { task, definition, mode, idempotency: None, trace: call.trace, rollback_of: None };
         let result = call.api.service.put_task(&call.caller, request).await?;
         Ok(Response::new(pb::TasksPutResponse { task: Some(written(result)) }))
@@ -35,7 +36,8 @@ impl Tasks for Handlers {
         let definition = read_definition(&call.api, definition_json.into()).await?;
         let name = optional(name).or_else(|| definition.name.clone());
         name.as_deref().map_or(Ok(()), definition::check_name).map_err(ServiceError)?;
-        let (task, mode) = (call.task(name.unwrap_or_default()), PutMode::Create);
+        let task = call.task(name.unwrap_or_default());
+        let mode = PutMode::Create;
         let request = PutRequest { task, definition, mode, idempotency, trace: call.trace, rollback_of: None };
         let result = call.api.service.put_task(&call.caller, request).await?;
         Ok(Response::new(pb::TasksCreateResponse { task: Some(written(result)) }))

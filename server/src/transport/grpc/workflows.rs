@@ -38,7 +38,8 @@ impl Workflows for Handlers {
 
     async fn signal(&self, request: Request<pb::WorkflowsSignalRequest>) -> Answer<pb::WorkflowsSignalResponse> {
         let (Call { api, caller, namespace, .. }, message) = Call::of(request)?;
-        let (run, output) = (parse_run(&message.run)?, read_json("output_json", &message.output_json, 1)?);
+        let run = parse_run(&message.run)?;
+        let output = read_json("output_json", &message.output_json, 1)?;
         let mut signal = SignalRequest::new(output);
         signal.key = Some(message.key).filter(|key| !key.is_empty());
         let view = api.service.signal_step(&caller, &namespace, run, message.step, signal).await;

@@ -122,7 +122,8 @@ pub async fn forecast(
     Segments(ns): Segments<String>,
     Labelled(params, labels): Labelled<ForecastParams>,
 ) -> ServiceResult<Json<Forecast>> {
-    let (within, max) = (params.within.unwrap_or(FORECAST_WITHIN), page_size(params.limit));
+    let within = params.within.unwrap_or(FORECAST_WITHIN);
+    let max = page_size(params.limit);
     api.service.forecast(&caller, ns, labels, within, max, params.consistency).await.map(Json)
 }
 

@@ -81,7 +81,8 @@ pub async fn silence(
     Params(Empty {}): Params<Empty>,
     request: Body,
 ) -> ServiceResult<Json<AlertRuleView>> {
-    let ((ns, name), silence): (_, Silence) = (path.parts(), json(request, &[]).await?);
+    let (ns, name) = path.parts();
+    let silence: Silence = json(request, &[]).await?;
     api.service.silence_alert(&caller, ns, name, Some(silence.span)).await.map(Json)
 }
 

@@ -44,7 +44,8 @@ pub async fn start(
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<BackfillView>)> {
     reject_conditions(&headers, &["If-Match", "If-None-Match"])?;
-    let (task, bytes) = (path.task(), body(request, limits::BODY_BYTES).await?);
+    let task = path.task();
+    let bytes = body(request, limits::BODY_BYTES).await?;
     let idempotency = idempotency(&headers, &[b"backfill", task.namespace.as_bytes(), task.name.as_bytes(), &bytes])?;
     let backfill = api.service.start_backfill(&caller, task, read_json(&bytes, &[])?, idempotency).await?;
     Ok((StatusCode::ACCEPTED, Json(backfill)))

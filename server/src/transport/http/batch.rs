@@ -175,7 +175,8 @@ pub(super) fn parse_lines<T>(
     what: &str,
     mut parse: impl FnMut(usize, &[u8]) -> Result<T, Rejection>,
 ) -> ServiceResult<NumberedLines<T>> {
-    let (mut numbers, mut items) = (Vec::new(), Vec::new());
+    let mut numbers = Vec::new();
+    let mut items = Vec::new();
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     for (text, number) in split_lines(bytes).zip(1..) {
         if text.trim_ascii().is_empty() {

@@ -68,7 +68,8 @@ pub async fn list(
     Params(params): Params<ListParams>,
 ) -> ServiceResult<Json<Page<CalendarView>>> {
     let list = format!("calendars/{ns}");
-    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let max = page_size(params.limit);
+    let after = page_position(&list, params.page_token.as_deref())?;
     let (items, next) = api.service.list_calendars(&caller, ns, max, after, params.consistency).await?;
     let items = items.into_iter().map(|calendar| with_extra(calendar, params.include)).collect();
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))

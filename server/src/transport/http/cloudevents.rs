@@ -160,7 +160,8 @@ fn resumed_from(headers: &HeaderMap) -> ServiceResult<Option<u64>> {
 /// Encodes a page as Server-Sent Events, followed by a comment that keeps the connection alive.
 fn encode_page(page: &CloudEventPage) -> String {
     let encode = |event: &CloudEvent| {
-        let (number, data) = (event.attribute(EVENT_NUMBER), serde_json::to_string(event));
+        let number = event.attribute(EVENT_NUMBER);
+        let data = serde_json::to_string(event);
         format!("id: {}\ndata: {}\n\n", number.unwrap_or_default(), data.unwrap_or_default())
     };
     page.items.iter().map(encode).chain([format!(": next is {}\n\n", page.next)]).collect()

@@ -19,7 +19,8 @@ pub(super) async fn livez() -> &'static str {
 
 pub(super) async fn readyz(State(api): State<Api>) -> ServiceResult<String> {
     check_ready(&api).await?;
-    let (status, time) = (api.service.replica.status(), api.service.view().time());
+    let status = api.service.replica.status();
+    let time = api.service.view().time();
     if time_ahead(&status, time, api.service.replica.clock().now()) <= TIME_AHEAD_TOLERANCE {
         return Ok("ok\n".to_owned());
     }

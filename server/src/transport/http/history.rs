@@ -72,7 +72,8 @@ pub async fn rollback(
     request: Body,
 ) -> ServiceResult<Json<TaskWritten>> {
     reject_conditions(&headers, &["If-None-Match"])?;
-    let (task, request) = (path.task(), json::<RollbackRequest>(request, &[]).await?);
+    let task = path.task();
+    let request = json::<RollbackRequest>(request, &[]).await?;
     let if_version = if_version(&api, &task, &headers).await?;
     api.service.rollback_task(&caller, &task, request.version, if_version, dry_run).await.map(Json)
 }

@@ -91,7 +91,8 @@ pub async fn receive(
     headers: HeaderMap,
     mut request: Body,
 ) -> ServiceResult<Response> {
-    let (clock, started) = (&api.service.clock, api.service.clock.instant());
+    let clock = &api.service.clock;
+    let started = api.service.clock.instant();
     let chunks =
         stream::unfold(&mut request, async |body| Some((next_chunk(body, clock, started).await.transpose()?, body)));
     let answer = api.service.receive_hook(path.parts(), &headers, Box::pin(chunks)).await;

@@ -61,7 +61,8 @@ pub async fn read(
         log.items.retain(|line| line.number > last);
     }
     let slot = api.subscribers.admit(&api.service, &caller)?;
-    let (namespace, attempt) = (path.ns, log.attempt.max(1));
+    let namespace = path.ns;
+    let attempt = log.attempt.max(1);
     let subscription =
         LogSubscription { api, caller, namespace, run, attempt, first_page: Some(log), next: 0, _slot: slot };
     Ok(event_stream(Body::from_stream(stream::unfold(subscription, LogSubscription::next_chunk))))
@@ -92,7 +93,8 @@ impl LogSubscription {
             Some(log) => log,
             None if self.next == u64::MAX || self.api.service.events.is_closed() => return None,
             None => {
-                let (service, attempt) = (&self.api.service, Some(self.attempt));
+                let service = &self.api.service;
+                let attempt = Some(self.attempt);
                 match service.run_log(&self.caller, &self.namespace, self.run, attempt, self.next, KEEP_ALIVE).await {
                     Ok(log) => log,
                     Err(error) if error.0.code == Code::LogNotFound => {

@@ -24,7 +24,8 @@ pub struct ListParams {
 
 /// Returns the name of a list for its page tokens, and the query of a page.
 fn query(path: ResourcePath, selection: MatchSelection, max: usize) -> ServiceResult<(String, MatchQuery)> {
-    let (task, MatchSelection { state, id, reason, .. }) = (path.task(), &selection);
+    let task = path.task();
+    let MatchSelection { state, id, reason, .. } = &selection;
     let list = format!("matches/{}/{}/{state:?}/{id:?}/{reason:?}", task.namespace, task.name);
     let from = page_position(&list, selection.page_token.as_deref())?;
     Ok((list, MatchQuery { task, selection, from, max }))
@@ -45,7 +46,8 @@ pub async fn list(
     Params(params): Params<ListParams>,
 ) -> ServiceResult<Json<Page<MatchView>>> {
     let mut selection = MatchSelection::default();
-    (selection.state, selection.page_token) = (params.state, params.page_token);
+    selection.state = params.state;
+    selection.page_token = params.page_token;
     let (list, query) = query(path, selection, page_size(params.limit))?;
     let (items, next) = api.service.list_matches(&caller, query).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))

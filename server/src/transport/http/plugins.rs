@@ -52,7 +52,8 @@ pub async fn put(
     _: Unconditional,
     request: Body,
 ) -> ServiceResult<(StatusCode, Json<Written>)> {
-    let ((ns, name), bytes) = (path.parts(), body(request, op::PUT_PLUGIN.body_bytes).await?);
+    let (ns, name) = path.parts();
+    let bytes = body(request, op::PUT_PLUGIN.body_bytes).await?;
     let spec = api.batches.compute(move || read_json(&bytes, &[])).await??;
     api.service.put_plugin(&caller, &ns, name, spec).await.map(written)
 }

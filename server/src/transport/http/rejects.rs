@@ -23,7 +23,8 @@ pub struct ListParams {
 
 /// Returns the name of a list for its page tokens, and the query of a page.
 fn query(path: ResourcePath, selection: MessageSelection, max: usize) -> ServiceResult<(String, RejectQuery)> {
-    let ((namespace, source), id) = (path.parts(), selection.id);
+    let (namespace, source) = path.parts();
+    let id = selection.id;
     let list = format!("rejected/{namespace}/{source}/{id:?}");
     let from = page_position(&list, selection.page_token.as_deref())?;
     Ok((list, RejectQuery { namespace, source, id, from, max }))

@@ -107,7 +107,8 @@ pub async fn parts(
 ) -> ServiceResult<Json<Page<RunView>>> {
     let run = path.run()?;
     let list = format!("parts/{}/{run}", path.ns);
-    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let max = page_size(params.limit);
+    let after = page_position(&list, params.page_token.as_deref())?;
     let (items, next) = api.service.list_parts(&caller, path.ns, run, max, after, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }

@@ -70,7 +70,8 @@ pub async fn post(
     let definition = read_definition(&api, bytes).await?;
     definition.name.as_deref().map_or(Ok(()), definition::check_name)?;
     let task = TaskName { namespace: ns, name: definition.name.clone().unwrap_or_default() };
-    let (mode, trace) = (PutMode::Create, trace(&headers));
+    let mode = PutMode::Create;
+    let trace = trace(&headers);
     write_task(&api, &caller, PutRequest { task, definition, mode, idempotency, trace, rollback_of: None }).await
 }
 

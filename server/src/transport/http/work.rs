@@ -230,7 +230,8 @@ pub async fn list_queued(
 ) -> ServiceResult<Json<Page<RunView>>> {
     let (namespace, queue) = path.parts();
     let list = format!("queued/{namespace}/{queue}");
-    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let max = page_size(params.limit);
+    let after = page_position(&list, params.page_token.as_deref())?;
     let (items, next) = api.service.list_queued(&caller, namespace, queue, max, after, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
 }
@@ -260,7 +261,8 @@ pub async fn list_dead(
 ) -> ServiceResult<Json<Page<RunView>>> {
     let (namespace, queue) = path.parts();
     let list = format!("dead/{namespace}/{queue}?{:?}", params.task);
-    let (max, after) = (page_size(params.limit), page_position(&list, params.page_token.as_deref())?);
+    let max = page_size(params.limit);
+    let after = page_position(&list, params.page_token.as_deref())?;
     let filter = DeadLetterFilter { namespace, queue, task: params.task, max, after };
     let (items, next) = api.service.list_dead_letters(&caller, filter, params.consistency).await?;
     Ok(Json(Page { items, next_page_token: next.map(|position| page_token(&list, &position)) }))
@@ -284,7 +286,8 @@ pub async fn replay_dead(
     headers: HeaderMap,
     request: Body,
 ) -> ServiceResult<Json<DeadAnswer>> {
-    let (bytes, (namespace, queue)) = (body(request, limits::BODY_BYTES).await?, path.parts());
+    let bytes = body(request, limits::BODY_BYTES).await?;
+    let (namespace, queue) = path.parts();
     let idempotency = idempotency(&headers, &[b"replay", namespace.as_bytes(), queue.as_bytes(), &bytes])?;
     api.service
         .replay_or_purge(&caller, namespace, queue, parse_dead_request(&bytes)?, idempotency, true)

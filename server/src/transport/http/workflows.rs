@@ -169,7 +169,8 @@ pub async fn plan_retry(
     Params(Empty {}): Params<Empty>,
     request: Body,
 ) -> ServiceResult<Json<RetryPlan>> {
-    let (bytes, run) = (body(request, limits::BODY_BYTES).await?, path.run()?);
+    let bytes = body(request, limits::BODY_BYTES).await?;
+    let run = path.run()?;
     let request = if bytes.is_empty() { RetryRequest::default() } else { read_json(&bytes, &[])? };
     api.service.plan_retry(&caller, path.ns, run, request).await.map(Json)
 }

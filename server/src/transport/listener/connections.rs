@@ -73,7 +73,8 @@ pub struct Activity {
 impl Activity {
     pub fn new(epoch: Instant) -> Arc<Self> {
         let [in_flight, sending, budget_units, active_at] = [0; 4].map(AtomicU64::new);
-        let ([evict, abort], has_requested) = ([(); 2].map(|()| Notify::new()), AtomicBool::new(false));
+        let [evict, abort] = [(); 2].map(|()| Notify::new());
+        let has_requested = AtomicBool::new(false);
         let activity = Self { in_flight, sending, budget_units, has_requested, active_at, epoch, evict, abort };
         activity.touch();
         Arc::new(activity)
@@ -165,7 +166,8 @@ impl Connections {
         }
         *count += 1;
         table.last_id += 1;
-        let (id, activity) = (table.last_id, Activity::new(self.epoch));
+        let id = table.last_id;
+        let activity = Activity::new(self.epoch);
         table.connections.insert(id, activity.clone());
         Some(ConnectionEntry { connections: self.clone(), id, address, activity })
     }
@@ -273,7 +275,8 @@ mod tests {
 
     #[test]
     fn silent_and_stalled_connections_time_out() {
-        let (connections, second) = (Connections::default(), Duration::from_secs(1));
+        let connections = Connections::default();
+        let second = Duration::from_secs(1);
         let [silent, waiting, stalled, idle] = [0; 4].map(|_| connections.admit(loopback(), 1).unwrap());
         let _pending = waiting.activity.begin_request();
         let mut responding = stalled.activity.begin_request();

@@ -51,7 +51,8 @@ pub async fn serve(
     metrics: Arc<Metrics>,
     drain: Drain,
 ) {
-    let (slots, connections) = (Arc::new(Semaphore::new(max_connections)), Connections::default());
+    let slots = Arc::new(Semaphore::new(max_connections));
+    let connections = Connections::default();
     let timeouts = Timeouts { first_request: limits::REQUEST_READ.to_std(), stalled: WRITE_TIMEOUT };
     tokio::select! {
         biased;
@@ -115,7 +116,10 @@ async fn accept(
             tracing::warn!(%from, limit = per_address, "too many API connections from one address; closing the new one");
             continue;
         };
-        let (router, budget, metrics, drain) = (router.clone(), budget.clone(), metrics.clone(), drain.clone());
+        let router = router.clone();
+        let budget = budget.clone();
+        let metrics = metrics.clone();
+        let drain = drain.clone();
         let tls = tls.clone();
         seam::spawn(async move {
             let Some((stream, certificate)) = handshake(tls, stream, &entry.activity).await else {
@@ -174,7 +178,8 @@ async fn serve_connection(
     mut drain: Drain,
 ) {
     let mut builder = auto::Builder::new(seam::Executor);
-    let (read_timeout, keep_alive) = (limits::REQUEST_READ.to_std(), Duration::from_secs(30));
+    let read_timeout = limits::REQUEST_READ.to_std();
+    let keep_alive = Duration::from_secs(30);
     // For HTTP/1 this bounds the buffered request head, which no budget counts, although anonymous callers may open
     // many connections. Bodies and responses pass through the same buffer in chunks of that size.
     builder.http1().timer(seam::Timer).header_read_timeout(read_timeout).max_buf_size(limits::HEAD_BYTES);
@@ -190,7 +195,9 @@ async fn serve_connection(
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(PeerIp(from));
         request.extensions_mut().insert(certificate.clone());
-        let (router, budget, in_flight) = (router.clone(), budget.clone(), request_activity.begin_request());
+        let router = router.clone();
+        let budget = budget.clone();
+        let in_flight = request_activity.begin_request();
         let is_safe = is_read_only(&request);
         async move { router.oneshot(request).await.map(|response| budget.track(response, is_safe, in_flight)) }
     });
@@ -274,7 +281,8 @@ mod tests {
             client.write_all(sent.as_bytes()).await.unwrap();
             let stream = accept_plain(&listener).await;
             let (_drainer, drain) = drain::channel();
-            let (begun, silent_for) = (Instant::now(), Duration::from_millis(50));
+            let begun = Instant::now();
+            let silent_for = Duration::from_millis(50);
             let serving = serve_with_timeouts(
                 stream,
                 Router::new(),
@@ -294,8 +302,10 @@ mod tests {
         }
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (metrics, (_drainer, drain)) = (Arc::new(Metrics::default()), drain::channel());
-        let (slots, connections) = (Arc::new(Semaphore::new(1)), Connections::default());
+        let metrics = Arc::new(Metrics::default());
+        let (_drainer, drain) = drain::channel();
+        let slots = Arc::new(Semaphore::new(1));
+        let connections = Connections::default();
         let router = Router::new().fallback(panics);
         let request = async {
             client.write_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n").await.unwrap();
@@ -332,7 +342,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_can_be_evicted_before_its_tls_handshake() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
         let cert = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
         let [cert, key] = [("cert", cert.pem()), ("key", key.serialize_pem())].map(|(name, text)| {
             let path = dir.path().join(name);
@@ -353,7 +364,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_is_evicted_for_a_new_one() {
-        let (slots, connections) = (Arc::new(Semaphore::new(1)), Connections::default());
+        let slots = Arc::new(Semaphore::new(1));
+        let connections = Connections::default();
         let held = slots.clone().try_acquire_owned().unwrap();
         let idle = connections.admit([127, 0, 0, 1].into(), 1).unwrap();
         let eviction = async move {

@@ -98,7 +98,8 @@ impl HttpBody for TrackedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (mut hint, buffered) = (self.body.size_hint(), self.buffered.len() as u64);
+        let mut hint = self.body.size_hint();
+        let buffered = self.buffered.len() as u64;
         if let Some(upper) = hint.upper() {
             hint.set_upper(upper + buffered);
         }

@@ -24,7 +24,8 @@ pub async fn single_node_on(disk: &MemDisk, change: impl FnOnce(&mut NodeConfig)
     let peer = free_address();
     let cluster = BTreeMap::from([(NodeId(1), peer.clone())]);
     let mut config = NodeConfig::new(ReplicaConfig::new(NodeId(1), cluster, peer, String::new()));
-    (config.listen, config.min_free_disk_bytes) = (Some("127.0.0.1:0".into()), 0);
+    config.listen = Some("127.0.0.1:0".into());
+    config.min_free_disk_bytes = 0;
     change(&mut config);
     let node = Node::start(config, disk.attach(), Clock::system()).await.unwrap();
     within("the node leads", node.ready()).await.unwrap();

@@ -55,7 +55,8 @@ struct Progress<'h> {
 }
 
 pub fn check(facts: &Facts) -> Finding {
-    let (mut report, mut tasks) = (Report::new("backfills"), Tasks::default());
+    let mut report = Report::new("backfills");
+    let mut tasks = Tasks::default();
     let mut all: BTreeMap<TaskId, Progress> = BTreeMap::new();
     for (t, event) in events(facts.history) {
         tasks.apply(event);
@@ -163,8 +164,9 @@ impl<'h> Progress<'h> {
         let Some(backfill) = self.backfills.values_mut().next_back() else {
             return report.violated(t, format!("task {task} has no backfill, but starts a run for {scheduled_at}"));
         };
-        let (StartedBackfill { id, rate, .. }, next, now) =
-            (backfill.selected, backfill.next_time(), at.as_millis() * 1000);
+        let StartedBackfill { id, rate, .. } = backfill.selected;
+        let next = backfill.next_time();
+        let now = at.as_millis() * 1000;
         report.check(next == Some(scheduled_at), t, || {
             format!("backfill {id} of task {task} starts a run for {scheduled_at}, but its next time is {next:?}")
         });

@@ -22,7 +22,8 @@ use crate::verdict::Finding;
 const HORIZON: Millis = Millis::from_secs(60);
 
 pub fn check(facts: &Facts) -> Finding {
-    let (mut report, mut tasks) = (Report::new("calendars"), Tasks::default());
+    let mut report = Report::new("calendars");
+    let mut tasks = Tasks::default();
     let all: Vec<_> = events(facts.history).collect();
     // Such a fire stands for later occurrences, and the history does not say for which.
     let mut has_fired_early = BTreeSet::new();

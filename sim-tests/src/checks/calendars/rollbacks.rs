@@ -30,7 +30,8 @@ pub fn check(facts: &Facts) -> Finding {
                 *oldest = (*version + 1).saturating_sub(kept).max(*oldest);
             }
             CalendarEvent::RolledBack { task, to, version: Some(version) } => {
-                let (old, new) = (specs.get(&(*task, *to)), specs.get(&(*task, *version)));
+                let old = specs.get(&(*task, *to));
+                let new = specs.get(&(*task, *version));
                 report.check(old.is_some() && old == new, t, || {
                     format!("a rollback of task {task} to version {to}, {old:?}, gave version {version}, {new:?}")
                 });

@@ -97,7 +97,8 @@ impl<'h> Tasks<'h> {
         let before = task.definitions.last();
         let created_at = before.map_or(at, |before| before.created_at);
         if before.is_some_and(|before| before.spec.schedules != spec.schedules) {
-            (task.decided_until, task.next) = (task.decided_until.max(at), None);
+            task.decided_until = task.decided_until.max(at);
+            task.next = None;
         }
         task.definitions.push(Definition { spec, calendars: self.calendars.clone(), created_at, changed_at: at });
     }

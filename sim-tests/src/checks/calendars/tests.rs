@@ -99,7 +99,9 @@ fn a_shifted_occurrence_is_neither_lost_nor_late() {
 
 /// Backfills seconds -7 to 21 at second 30, at one run a second. Seconds 7 and 21 have fired.
 fn backfill(again: bool, times: &[i64], events: impl IntoIterator<Item = CalendarEvent>) -> Script {
-    let (from, to, rate) = (second(-7), second(21), Rate { count: 1, per: Millis::from_secs(1) });
+    let from = second(-7);
+    let to = second(21);
+    let rate = Rate { count: 1, per: Millis::from_secs(1) };
     let mut request = BackfillRequest::new(from, Some(to));
     request.again = again;
     let times = times.iter().copied().map(second).collect();
@@ -121,7 +123,9 @@ fn a_backfill_selects_the_times_that_have_not_fired() {
 #[test]
 fn a_fire_at_another_time_stands_only_for_the_nearest_occurrence() {
     let selects = |times: &[i64]| {
-        let (from, to, rate) = (second(1), second(9), Rate { count: 1, per: Millis::from_secs(1) });
+        let from = second(1);
+        let to = second(9);
+        let rate = Rate { count: 1, per: Millis::from_secs(1) };
         let times = times.iter().copied().map(second).collect();
         let started =
             StartedBackfill { at: second(30), task: TASK, id: 1, from, to, times, rate, compacted_until: None };

@@ -14,9 +14,11 @@ impl<'h> Facts<'h> {
     pub(super) fn add_event(&mut self, t: u64, event: &'h Event, builder: &mut IndexBuilder) {
         match event {
             Event::Invoke { op, node, action, .. } => {
-                let (parts, from) = (operations::batch_items(action), self.operations.len());
+                let parts = operations::batch_items(action);
+                let from = self.operations.len();
                 builder.operations.insert(*op, from..from + parts.len());
-                let (id, node) = (*op, *node);
+                let id = *op;
+                let node = *node;
                 let items = parts.iter().map(|action| Operation { id, node, action, invoked: t, returned: None });
                 self.operations.extend(items);
             }

@@ -352,7 +352,8 @@ impl<'h> Facts<'h> {
     pub fn timeout_range(&self, spec: &TaskSpec, run: &RunRow, from: u64) -> (u64, u64) {
         let attempt_end = from.saturating_add(spec.timeout.0.saturating_mul(1000));
         let Some(deadline) = spec.deadline else { return (attempt_end, attempt_end) };
-        let (run_end, error) = (self.since_start(run.fired_at.saturating_add(deadline)), self.clock_error());
+        let run_end = self.since_start(run.fired_at.saturating_add(deadline));
+        let error = self.clock_error();
         let ends = |run_end: u64| attempt_end.min(run_end.max(from));
         (ends(run_end.saturating_sub(error)), ends(run_end.saturating_add(error)))
     }

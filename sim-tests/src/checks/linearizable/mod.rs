@@ -167,7 +167,8 @@ fn search(model: &Model, calls: &[Call], bound: usize) -> SearchResult {
     let mut visited: BTreeSet<(CallSet, State)> = BTreeSet::new();
     let start = (vec![0u64; calls.len().div_ceil(64)], State::absent());
     let mut stack = vec![(start, 0)];
-    let (mut furthest, mut stuck) = (0, Vec::new());
+    let mut furthest = 0;
+    let mut stuck = Vec::new();
     while let Some(((happened, state), done)) = stack.pop() {
         if done == answered {
             return SearchResult::Linearizable;

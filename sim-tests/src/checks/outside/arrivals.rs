@@ -16,15 +16,18 @@ use crate::verdict::Finding;
 pub const NAME: &str = "arrivals";
 
 pub fn check(account: &Account) -> Finding {
-    let (mut report, mut keys) = (Report::new(NAME), BTreeMap::new());
+    let mut report = Report::new(NAME);
+    let mut keys = BTreeMap::new();
     for (id, run) in account.runs.iter().filter(|(_, run)| !run.started.is_parent) {
-        let (arrivals, name) = (account.arrivals_of(*id), || account.describe(*id));
+        let arrivals = account.arrivals_of(*id);
+        let name = || account.describe(*id);
         if let Some((t, RunState::Succeeded, _)) = run.end {
             let is_done = arrivals.iter().any(|arrival| arrival.is_done == Some(true));
             report.check(is_done, t, || format!("{} succeeded, but no receiver did its work", name()));
         }
         for arrival in arrivals {
-            let (key, first) = (&arrival.key, &arrivals[0].key);
+            let key = &arrival.key;
+            let first = &arrivals[0].key;
             report.check(key == first, arrival.t, || format!("{} arrived with the ids {first} and {key}", name()));
             let owner = keys.insert(key, *id).unwrap_or(*id);
             report.check(owner == *id || account.sends_again(*id, owner), arrival.t, || {

@@ -29,7 +29,8 @@ pub fn check(account: &Account) -> Finding {
 }
 
 fn check_task(account: &Account, task: &OwnTask, due: &BTreeMap<Timestamp, Occurrence>, report: &mut Report) {
-    let (name, history) = (&task.created.name, account.history);
+    let name = &task.created.name;
+    let history = account.history;
     let mut undecided = due.clone();
     for (t, at) in account.scheduled(task) {
         let is_paused = task.created.status != TaskStatus::Active && task.changed_at.is_none_or(|changed| t < changed);
@@ -44,8 +45,8 @@ fn check_task(account: &Account, task: &OwnTask, due: &BTreeMap<Timestamp, Occur
         report.check(fault.is_none(), t, || format!("task {name:?} fired for {at}, {}", fault.unwrap_or_default()));
     }
     for range in task.skipped.iter().filter(|range| range.first <= range.last) {
-        let (reason, was_paused) =
-            (range.reason, task.changed_at.is_some() || task.created.status != TaskStatus::Active);
+        let reason = range.reason;
+        let was_paused = task.changed_at.is_some() || task.created.status != TaskStatus::Active;
         for (at, occurrence) in undecided.extract_if(range.first..=range.last, |_, _| true) {
             report.check(is_justified(reason, occurrence, &task.created.spec, was_paused), range.t, || {
                 format!("task {name:?} skipped {at} for the reason {reason:?}, which its definition does not allow")
@@ -80,13 +81,15 @@ impl Account<'_> {
 
     /// Lists the occurrences of a task's first version that the cluster has decided, or had time to decide.
     pub fn due(&self, task: &OwnTask) -> Result<BTreeMap<Timestamp, Occurrence>, ParseError> {
-        let (created, header) = (task.created, &self.history.header);
+        let created = task.created;
+        let header = &self.history.header;
         let is_of_schedule = |reason| is_justified(reason, Occurrence::default(), &created.spec, true);
         let skipped = task.skipped.iter().filter(|range| is_of_schedule(range.reason)).map(|range| range.last);
         let decided = self.scheduled(task).map(|(_, at)| at).chain(skipped).max();
 
         let healed = self.history.events.iter().find(|timed| matches!(timed.event, Event::Healed { .. }));
-        let (observed, bound) = (task.changed_at.unwrap_or(self.history.end()), header.lateness_bound_ms);
+        let observed = task.changed_at.unwrap_or(self.history.end());
+        let bound = header.lateness_bound_ms;
         let had_time = healed.is_some_and(|healed| healed.t + bound.unsigned_abs() * 1000 <= observed);
         let is_endless = created.status == TaskStatus::Active && created.spec.remaining.is_none();
         let latest = Timestamp::from_millis(self.history.wall_ms(observed) - bound - header.clock_error_ms);
@@ -94,9 +97,11 @@ impl Account<'_> {
             Some(latest.saturating_sub(created.spec.jitter)).filter(|at| had_time && is_endless && *at > created.at);
 
         let Some(until) = decided.max(demanded) else { return Ok(BTreeMap::new()) };
-        let (at, spread) = (created.at, oracle::spread_of(&created.namespace, &created.name));
+        let at = created.at;
+        let spread = oracle::spread_of(&created.namespace, &created.name);
         let anchors = Anchors { created_at: at, version_at: at, since: at, spread };
-        let (mut limited, mut free) = (created.spec.clone(), created.spec.clone());
+        let mut limited = created.spec.clone();
+        let mut free = created.spec.clone();
         limited.schedules = free.schedules.extract_if(.., |schedule| schedule.calendars().is_some()).collect();
         let mut due = calendars::occurrences(&limited, anchors, Reach::Creation, &self.calendars, until)?;
         // An `at` that has passed fires when its task is created.

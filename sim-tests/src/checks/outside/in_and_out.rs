@@ -64,7 +64,8 @@ fn check_ends(account: &Account, report: &mut Report) {
 const RECENT_US: u64 = 30_000_000;
 
 fn check_followers(account: &Account, report: &mut Report) {
-    let (mut parts, mut followers) = (BTreeMap::<RunId, u32>::new(), BTreeMap::<RunId, Vec<Option<&str>>>::new());
+    let mut parts = BTreeMap::<RunId, u32>::new();
+    let mut followers = BTreeMap::<RunId, Vec<Option<&str>>>::new();
     for (id, run) in &account.runs {
         match run.started.cause {
             RunCause::PartOf(of) if run.state() == Some(RunState::Succeeded) => *parts.entry(of).or_default() += 1,
@@ -83,7 +84,8 @@ fn check_followers(account: &Account, report: &mut Report) {
         account.tasks.values().map(|task| (task.created.name.as_str(), &task.created.spec)).collect();
     for (id, run) in account.runs.iter().filter(|(_, run)| run.is_listed() && run.started.version == 1) {
         let (Some((t, state, _)), Some(task)) = (run.end, account.task_of(*id)) else { continue };
-        let (spec, name) = (&task.created.spec, || account.describe(*id));
+        let spec = &task.created.spec;
+        let name = || account.describe(*id);
         if let Some(shards) = spec.shards.filter(|_| state == RunState::Succeeded && spec.success_ratio.is_none()) {
             // A step's retry keeps the parts that earlier runs have made.
             let chain = std::iter::successors(Some(*id), |id| account.runs.get(id)?.started.retry_of);

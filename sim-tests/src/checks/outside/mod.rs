@@ -83,7 +83,8 @@ impl<'h> Account<'h> {
         let mut account = Self { history, tasks, runs, arrivals, jobs, stopped, stopped_runs, calendars, events };
         // The run and position of each arrival, by whether it went to a stand-in and by its number.
         let mut numbered: BTreeMap<(bool, u64), (RunId, usize)> = BTreeMap::new();
-        let (mut is_draining, mut is_finished) = (false, false);
+        let mut is_draining = false;
+        let mut is_finished = false;
         for timed in &history.events {
             if let Event::Definition(event) = &timed.event {
                 is_draining |= *event == DefinitionEvent::Draining;

@@ -15,9 +15,11 @@ fn created(mut spec: Value) -> DefinitionEvent {
     if spec["target"].is_null() {
         spec["target"] = json!({"queue": {"name": "q"}});
     }
-    let (name, namespace, spec) =
-        ("mine".into(), "definitions".into(), serde_json::from_str(&spec.to_string()).unwrap());
-    let (owner, status) = (Owner::Definitions, TaskStatus::Active);
+    let name = "mine".into();
+    let namespace = "definitions".into();
+    let spec = serde_json::from_str(&spec.to_string()).unwrap();
+    let owner = Owner::Definitions;
+    let status = TaskStatus::Active;
     DefinitionEvent::Created(Box::new(CreatedTask { task: TASK, name, namespace, owner, status, at: second(0), spec }))
 }
 
@@ -101,7 +103,8 @@ fn a_run_has_its_parts_and_one_callback() {
         [&[task, fired(1, 10), started(2, 10, RunCause::PartOf(run(1)), |_| {}), ended(1, RunState::Succeeded)], more]
             .concat()
     };
-    let (part, callback) = (ended(2, RunState::Succeeded), |id| started(id, 10, RunCause::CallbackOf(run(1)), |_| {}));
+    let part = ended(2, RunState::Succeeded);
+    let callback = |id| started(id, 10, RunCause::CallbackOf(run(1)), |_| {});
     assert_eq!(violation(in_and_out::NAME, with(&[part.clone(), callback(3)])), None);
     refuses(in_and_out::NAME, with(&[callback(3)]), "0 of its 1 parts");
     refuses(in_and_out::NAME, with(std::slice::from_ref(&part)), "its callback 0 times");
@@ -117,7 +120,10 @@ fn an_effect_is_made_once_and_undone_once() {
         created(json!({"target": {"workflow": {"steps": {"charge": {"target": queue, "undo": {"target": queue}}}}}}));
     let step = |id, of, undo| {
         let mut context = StepContext::default();
-        (context.task, context.run, context.step, context.undo) = ("mine".into(), run(of), "charge".into(), undo);
+        context.task = "mine".into();
+        context.run = run(of);
+        context.step = "charge".into();
+        context.undo = undo;
         vec![started(id, 0, RunCause::TargetStep(context), |_| {}), ended(id, RunState::Succeeded)]
     };
     let read = DefinitionEvent::Read { run: run(1), failed_undos: 0, errors: Vec::new(), has_failed_finally: false };

@@ -96,12 +96,14 @@ impl Account<'_> {
 }
 
 fn follow(account: &Account, report: &mut Report) -> BTreeMap<RunId, BTreeSet<String>> {
-    let (mut chains, mut left) = (BTreeMap::<RunId, Chain>::new(), BTreeMap::new());
+    let mut chains = BTreeMap::<RunId, Chain>::new();
+    let mut left = BTreeMap::new();
     for &(t, event) in &account.events {
         match *event {
             DefinitionEvent::Ended { run, state: RunState::Succeeded, .. } => {
                 let Some(work) = account.work(run) else { continue };
-                let (chain, path) = (chains.entry(work.chain).or_default(), work.path);
+                let chain = chains.entry(work.chain).or_default();
+                let path = work.path;
                 if work.is_undo {
                     chain.standing.retain(|other, _| !covers(&path, other));
                     report

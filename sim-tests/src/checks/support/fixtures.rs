@@ -224,7 +224,8 @@ pub fn minutely(configure: impl FnOnce(&mut Options)) -> History {
                 recorder.entry(decided_ms);
                 recorder.tally.add(reason, count);
                 let index = recorder.index;
-                let (first, last) = (at_ms(first * 60_000), at_ms(due_ms));
+                let first = at_ms(first * 60_000);
+                let last = at_ms(due_ms);
                 recorder.push(decided_ms, Event::Skipped { index, task: TASK, version: 1, first, last, count, reason });
                 recorder.task(decided_ms, 1, due_ms);
             }

@@ -111,7 +111,9 @@ impl LatencyBounds {
 /// Returns how long retransmission takes until all but `UNLUCKY_PER_MILLION` messages have arrived.
 fn retransmit_time(per_mille: u32) -> u64 {
     let lost = f64::from(per_mille.min(999)) / 1000.0;
-    let (mut share, mut pause, mut sum) = (1_000_000.0 * lost, 1000, 0);
+    let mut share = 1_000_000.0 * lost;
+    let mut pause = 1000;
+    let mut sum = 0;
     while share > UNLUCKY_PER_MILLION {
         sum += pause;
         pause = (pause * 2).min(MAX_RETRANSMIT_INTERVAL);

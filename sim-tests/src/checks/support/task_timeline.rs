@@ -202,7 +202,10 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
                 }
             }
             Event::Skipped { task, version, first, last, count, reason, .. } => {
-                let (version, first, last, count) = (*version, *first, *last, *count);
+                let version = *version;
+                let first = *first;
+                let last = *last;
+                let count = *count;
                 decisions.push((
                     *task,
                     Decision { version, first, last, count, kind: DecisionKind::Skipped(*reason), due_at: None, t },
@@ -258,7 +261,9 @@ fn from_final<'h>(view: &'h TaskView, ledger: &'h LedgerView, t: u64) -> TaskTim
                 (_, Some(reason), _) => DecisionKind::Skipped(reason),
                 _ => return None,
             };
-            let (first, last, count) = (entry.scheduled_at, entry.last, entry.count);
+            let first = entry.scheduled_at;
+            let last = entry.last;
+            let count = entry.count;
             Some(Decision { version: view.version, first, last, count, kind, due_at: None, t })
         })
         .collect();

@@ -31,7 +31,8 @@ const FIRE_IN_FLIGHT: Millis = Millis(500);
 const SOURCE_PATIENCE: Millis = Millis::from_secs(3);
 
 pub fn check(facts: &Facts) -> Finding {
-    let (mut report, mut model) = (Report::new("triggers"), Model::default());
+    let mut report = Report::new("triggers");
+    let mut model = Model::default();
     for timed in &facts.history.events {
         if let Event::Inbox(event) = &timed.event {
             let fault = model.apply(event).err();
@@ -113,7 +114,8 @@ impl<'h> Model<'h> {
             InboxEvent::StepEnded { .. } | InboxEvent::StepRemoved { .. } => {}
             InboxEvent::Defined { task, triggers, may_skip } => {
                 let task = self.tasks.entry(*task).or_default();
-                (task.triggers, task.may_skip) = (triggers, task.may_skip || *may_skip);
+                task.triggers = triggers;
+                task.may_skip = task.may_skip || *may_skip;
             }
             InboxEvent::Paused { task, is_paused } => {
                 self.tasks.entry(*task).or_default().is_paused = *is_paused;
@@ -210,7 +212,10 @@ impl<'h> Model<'h> {
             let mut first_at = at;
             if trigger.debounce.is_some() && reason.is_none() {
                 let earlier = self.open.iter_mut().filter(can_cancel).filter(|open| open.task == *id);
-                earlier.for_each(|open| (open.reason, first_at) = (Some(Reason::Debounced), open.first_at));
+                earlier.for_each(|open| {
+                    open.reason = Some(Reason::Debounced);
+                    first_at = open.first_at;
+                });
             }
             let waits = trigger.delay.iter().chain(trigger.debounce.as_ref().map(|debounce| &debounce.wait));
             let due_at = waits.fold(at, |due_at, wait| due_at.saturating_add(*wait));
@@ -222,7 +227,8 @@ impl<'h> Model<'h> {
             let mut earlier = self.accepted.iter().zip(&self.arrivals).filter(|((_, other, _), _)| withdraws(other));
             let may_be_withdrawn = is_unknown && earlier.next().is_some();
             let overtaking = earlier.rfind(|((at, ..), other)| arrival.was_overtaken_by(**other, *at));
-            let (task, may_be_paused) = (*id, task.is_paused);
+            let may_be_paused = task.is_paused;
+            let task = *id;
             self.open.push(Match {
                 task,
                 event,
@@ -260,7 +266,8 @@ impl<'h> Model<'h> {
             }
             return Err(format!("task {task} decided event {id} for {scheduled_at} again, or without a match"));
         };
-        let (open, task) = (self.open.remove(position), &self.tasks[&task]);
+        let open = self.open.remove(position);
+        let task = &self.tasks[&task];
         let accepted = self.accepted.iter_mut().rfind(|(at, event, _)| (*at, *event) == (open.accepted_at, open.event));
         accepted.into_iter().for_each(|(_, _, is_matched)| *is_matched = true);
         let is_right = match (reason, open.reason) {

@@ -246,7 +246,8 @@ impl<'l> Finished<'l> {
             require(active_at.zip(decided_at).is_none_or(|(at, decided)| at <= decided), "another step was first")?;
         }
         let count = |states: &[StepState]| needs.iter().filter(|need| states.contains(&self.joined(need))).count();
-        let (succeeded, skipped) = (count(&[Succeeded]), count(&[Skipped]));
+        let succeeded = count(&[Succeeded]);
+        let skipped = count(&[Skipped]);
         let decided = match step.join {
             // If a need has failed too, the order of their ends decides.
             Join::Count(needed) if needs.len() - skipped < needed as usize => {
@@ -375,7 +376,8 @@ impl<'l> Finished<'l> {
         let started = items.iter().filter(|item| item.run.is_some() && !item.kept).count();
         require(started == self.runs(&view.step, false).len(), "it started runs that its items do not list")?;
         for (position, item) in items.iter().enumerate() {
-            let (mut scope, mut step) = (self.scope.clone(), step.clone());
+            let mut scope = self.scope.clone();
+            let mut step = step.clone();
             match &list {
                 Some(list) => scope["item"] = list[position].clone(),
                 // Without the list the payload is unknown, like that of any expression outside the grammar.
@@ -516,7 +518,8 @@ impl<'l> Finished<'l> {
         }
         let is_last = self.main_steps().all(|other| self.precedes((other, false), (undo, true)));
         require(is_last, "it began before the steps had ended")?;
-        let (mut ancestors, mut to_visit) = (BTreeSet::new(), Vec::from_iter(&step.needs));
+        let mut ancestors = BTreeSet::new();
+        let mut to_visit = Vec::from_iter(&step.needs);
         while let Some(name) = to_visit.pop() {
             if ancestors.insert(name) {
                 to_visit.extend(self.definition(name).into_iter().flat_map(|step| &step.needs));
@@ -551,7 +554,8 @@ impl<'l> Finished<'l> {
     }
 
     fn check_result(&self) -> Verdict {
-        let (id, state) = (self.view.id, self.view.state);
+        let id = self.view.id;
+        let state = self.view.state;
         let run = self.log.runs.get(&id).ok_or("the log has no such run")?;
         let (end, _) = run.end.filter(|(_, logged)| *logged == state).ok_or("the log has another state")?;
         let listed = self.views.iter().filter(|view| view.item.is_none()).count();

@@ -70,7 +70,8 @@ pub(super) fn tolerated_failures(step: &Step) -> usize {
 
 impl<'h> Log<'h> {
     pub fn follow(history: &'h History, report: &mut Report) -> Self {
-        let (mut log, mut definitions) = (Self::default(), BTreeMap::new());
+        let mut log = Self::default();
+        let mut definitions = BTreeMap::new();
         for (position, timed) in history.events.iter().enumerate() {
             let (t, Event::Workflow(event)) = (timed.t, &timed.event) else { continue };
             match event {
@@ -165,12 +166,14 @@ impl<'h> Log<'h> {
     fn start(&mut self, t: u64, start: usize, run: RunId, step: Option<&'h StepContext>, report: &mut Report) {
         self.runs.insert(run, RunFacts { step, start, ..RunFacts::default() });
         let Some(context) = step else { return };
-        let (id, name) = (context.run, label(&context.step, context.item, context.undo));
+        let id = context.run;
+        let name = label(&context.step, context.item, context.undo);
         let Some(workflow) = self.workflows.get(&id) else {
             return report.violated(t, format!("{name} starts in the unknown run {id}"));
         };
         let step = workflow.definition.all_steps().find(|(name, _)| *name == context.step).map(|(_, step)| step);
-        let (live, is_main) = (self.live(workflow), workflow.main_step(context).is_some());
+        let live = self.live(workflow);
+        let is_main = workflow.main_step(context).is_some();
         let has_room = |running: usize, max: Option<u32>| max.is_none_or(|max| running < max as usize);
         let items = live.iter().filter(|other| other.step == context.step).count();
         // A retry may send work in doubt under its old id, and then repeat it. The interpreter checks the doubt.

@@ -53,9 +53,15 @@ impl Case {
     /// Starts the run `id` for a step, or for what a suffix names: `#0` is an item, and `#undo` the undo.
     fn start(mut self, name: &str, id: u64) -> Self {
         let (name, part) = name.split_once('#').unwrap_or((name, ""));
-        let (mut step, mut view) = (StepContext::default(), StepView::new(name, StepState::Running));
-        (step.run, step.step, step.item, step.undo) = (run(self.id), name.into(), part.parse().ok(), part == "undo");
-        (view.run, view.item, view.started_at) = (Some(run(id)), step.item, Some(second(1)));
+        let mut step = StepContext::default();
+        let mut view = StepView::new(name, StepState::Running);
+        step.run = run(self.id);
+        step.step = name.into();
+        step.item = part.parse().ok();
+        step.undo = part == "undo";
+        view.run = Some(run(id));
+        view.item = step.item;
+        view.started_at = Some(second(1));
         view.finally = name == "last";
         match self.steps.iter_mut().find(|other| other.step == name && step.undo) {
             Some(undone) => undone.undo = Some(Box::new(view)),
@@ -68,7 +74,8 @@ impl Case {
         for step in &mut self.steps {
             let view = if step.run == Some(run(id)) { Some(step) } else { step.undo.as_deref_mut() };
             if let Some(view) = view.filter(|view| view.run == Some(run(id))) {
-                (view.state, view.finished_at) = (state, Some(second(1)));
+                view.state = state;
+                view.finished_at = Some(second(1));
             }
         }
         let state = serde_json::from_value(state.as_str().into()).unwrap();
@@ -93,8 +100,12 @@ impl Case {
     }
 
     fn read(mut self, state: RunState) -> Self {
-        let (id, steps, mut view) = (self.id, std::mem::take(&mut self.steps), view(&triggered(self.id)));
-        (view.state, view.payload, view.retry_of) = (state, Some(payload()), (id != ROOT).then(|| run(ROOT)));
+        let id = self.id;
+        let steps = std::mem::take(&mut self.steps);
+        let mut view = view(&triggered(self.id));
+        view.state = state;
+        view.payload = Some(payload());
+        view.retry_of = (id != ROOT).then(|| run(ROOT));
         self.event(WorkflowEvent::Ended { index: id, run: run(id), state })
             .event(WorkflowEvent::Read { run: Box::new(view), steps })
     }
@@ -179,7 +190,8 @@ fn joins_and_conditions_decide_what_runs() {
 #[test]
 fn a_step_gets_its_payload() {
     let received = |n: u32| {
-        let (payload, output) = (Some(Json::from_value(&json!({"n": n}))), Json::from_value(&Value::Null));
+        let payload = Some(Json::from_value(&json!({"n": n})));
+        let output = Json::from_value(&Value::Null);
         let case = pair(json!({"with": {"n": "payload.n"}})).ran("a", 11, Succeeded).start("b", 12);
         case.event(WorkflowEvent::Received { run: run(12), payload, output, is_refused: false }).end(12, Succeeded)
     };

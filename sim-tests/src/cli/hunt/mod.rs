@@ -187,7 +187,8 @@ impl Hunter<'_> {
                 }
                 let baseline = self.run_without_bug(scenario, seed)?;
                 if baseline.passed() {
-                    (row.seed, row.caught_by) = (Some(seed), failed);
+                    row.seed = Some(seed);
+                    row.caught_by = failed;
                     break 'seeds;
                 }
                 row.beside.extend(baseline.failed_checks().iter().map(|name| format!("{name} (without the bug)")));

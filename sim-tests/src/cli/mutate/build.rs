@@ -155,7 +155,8 @@ fn cargo(tree: &Tree, config: &BuildConfig<'_>) -> Result<(Option<Vec<Program>>,
     }
     let output = command.stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("cannot start {}", Path::new(&program).display()))?;
-    let (mut programs, mut errors) = (Vec::new(), Vec::new());
+    let mut programs = Vec::new();
+    let mut errors = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.starts_with('{')) {
         match serde_json::from_str(line).context("cannot parse cargo's output")? {
             CargoMessage::CompilerMessage { message } if message.level == "error" => errors.push(message),

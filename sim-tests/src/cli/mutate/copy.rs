@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn copy_adds_switch_removes_stale_and_skips_unchanged_files() {
         let home = tempfile::tempdir().unwrap();
-        let (tree, folder) = (home.path().join("tree"), home.path().join("copy"));
+        let tree = home.path().join("tree");
+        let folder = home.path().join("copy");
         for file in ["crates/model/src/lib.rs", "a/b.rs", "a/later.rs", "target/x", ".git/y"] {
             write_if_changed(&tree.join(file), b"// text").unwrap();
         }

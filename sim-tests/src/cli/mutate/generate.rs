@@ -201,7 +201,8 @@ impl SiteFinder<'_> {
         }
         let op = self.text(&binary.op);
         // Parenthesize the operands, because the new operator may have a different precedence.
-        let (left, right) = (self.text(&binary.left), self.text(&binary.right));
+        let left = self.text(&binary.left);
+        let right = self.text(&binary.right);
         let alternatives = operators::replacements(&binary.op)
             .iter()
             .map(|other| (format!("replace {op} with {other}"), format!("({left}) {other} ({right})")))

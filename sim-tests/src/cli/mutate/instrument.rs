@@ -140,7 +140,8 @@ impl Writer<'_> {
         if mutants.is_empty() {
             return self.write(site.range.clone(), inner);
         }
-        let (begin, first_piece) = (self.out.len(), self.pieces.len());
+        let begin = self.out.len();
+        let first_piece = self.pieces.len();
         let add_piece = |writer: &mut Self, id: u32, text: String| {
             let from = writer.out.len();
             writer.out += &text;

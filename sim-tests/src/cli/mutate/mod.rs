@@ -215,7 +215,8 @@ impl Mutate {
     ) -> Result<BTreeMap<u64, String>> {
         let mut broken = BTreeMap::new();
         let mut baselines: BTreeMap<u64, Baseline> = BTreeMap::new();
-        let (mut slowest, mut saved) = (Duration::ZERO, Instant::now());
+        let mut slowest = Duration::ZERO;
+        let mut saved = Instant::now();
         let mut until = 0;
         while until < self.seeds {
             let from = until + 1;
@@ -250,7 +251,8 @@ impl Mutate {
                     pending.then(|| (mutant, seeds.collect()))
                 })
                 .collect();
-            let (total, mut done) = (todo.len(), 0);
+            let total = todo.len();
+            let mut done = 0;
             let run_one = |(mutant, seeds): (&Candidate, Vec<u64>)| {
                 Ok((mutant.key().clone(), seeds.len() as u64, trials.sweep(mutant.id, &seeds, limits)?))
             };
@@ -303,7 +305,8 @@ impl Mutate {
                 record.caught.is_none() && record.tested.is_none()
             })
             .collect();
-        let (total, mut done) = (todo.len(), 0);
+        let total = todo.len();
+        let mut done = 0;
         let run_one =
             |mutant: &Candidate| Ok((mutant.key().clone(), tests.test(package(&mutant.key().file), mutant.id)?));
         trial::for_each_parallel(todo, self.jobs(), run_one, |(key, tested)| {

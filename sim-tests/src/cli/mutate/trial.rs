@@ -185,7 +185,9 @@ pub fn for_each_parallel<T: Send, R: Send>(
     let (sender, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (sender, queue, run) = (sender.clone(), &queue, &run);
+            let sender = sender.clone();
+            let queue = &queue;
+            let run = &run;
             scope.spawn(move || {
                 let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                 while let Some(work) = next() {

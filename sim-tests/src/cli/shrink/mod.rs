@@ -89,7 +89,8 @@ impl Shrink {
     pub fn execute(self, simulator: &Simulator, out: Output) -> Result<ExitOutcome> {
         let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let scenario = self.case.read()?;
-        let (seed, max_trials) = (self.seed, self.max_trials);
+        let seed = self.seed;
+        let max_trials = self.max_trials;
         out.note(&format!(
             "Simulating seed {seed}, and then smaller and smaller cases of it (at most {max_trials} simulations)"
         ));
@@ -219,7 +220,8 @@ fn replace_operations_with_load(scenario: &Scenario) -> Scenario {
     let mut scenario = scenario.clone();
     scenario.workload.tasks.insert(LOAD_TASK.to_owned(), spec);
     scenario.workload.operations.clear();
-    (scenario.workload.clients, scenario.workload.operations_per_second) = (0, 0);
+    scenario.workload.clients = 0;
+    scenario.workload.operations_per_second = 0;
     scenario
 }
 
@@ -334,12 +336,14 @@ impl Search<'_> {
     /// Finds the shortest failing span by bisection, to the second.
     fn shorten_span(&mut self, mut candidate: Candidate) -> Result<Candidate> {
         const STEP: u64 = 1000;
-        let (mut passing, mut failing) = (0, candidate.span.0.div_ceil(STEP));
+        let mut passing = 0;
+        let mut failing = candidate.span.0.div_ceil(STEP);
         while failing - passing > 1 {
             let middle = passing + (failing - passing) / 2;
             let cut = candidate.with_span(Millis(middle * STEP));
             if self.fails_in_round(&cut, 8)? {
-                (candidate, failing) = (cut, middle);
+                candidate = cut;
+                failing = middle;
             } else {
                 passing = middle;
             }
@@ -378,7 +382,8 @@ impl Search<'_> {
             for (seed, result) in seeds.iter().zip(self.run_all(seeds)) {
                 let result = result?;
                 if result.failed_checks().iter().any(|name| self.target_checks.contains(name)) {
-                    (self.seed, self.last_failure) = (*seed, Some(result));
+                    self.seed = *seed;
+                    self.last_failure = Some(result);
                     return Ok(true);
                 }
             }

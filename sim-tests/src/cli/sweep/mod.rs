@@ -220,7 +220,8 @@ impl Sweep {
         }
         state.add_row(SeedRow { seed, held: result.passed(), figures });
         if !result.passed() {
-            let (why, replay) = (result.describe(), self.case.replay_command(seed));
+            let why = result.describe();
+            let replay = self.case.replay_command(seed);
             let timeline = timeline.map_or_else(String::new, |file| format!("\n  {}", file.display()));
             out.note(&format!("seed {seed}: {why}\n  {replay}{timeline}"));
             state.failures.push(Failure { seed, broken: result.failed_checks(), why, replay });
@@ -232,7 +233,8 @@ impl Sweep {
         let state = result.state;
         let mut text = String::new();
         let mut push_line = |line: String| text += &(line + "\n");
-        let (count, seconds) = (state.count(), state.seconds.max(0.001));
+        let count = state.count();
+        let seconds = state.seconds.max(0.001);
         push_line(format!(
             "{count} seeds in {seconds:.0} s: {:.0} per minute, {:.0} simulated seconds per second",
             count as f64 * 60.0 / seconds,
@@ -303,7 +305,8 @@ impl Sweep {
 
 fn progress(state: &State, done_this_run: u64, total: u64, started: Instant) -> String {
     let rate = done_this_run as f64 * 60.0 / started.elapsed().as_secs_f64().max(0.001);
-    let (count, failures) = (state.count(), state.failures.len());
+    let count = state.count();
+    let failures = state.failures.len();
     format!("{count} of {total} seeds, {rate:.0} per minute, {failures} failing")
 }
 

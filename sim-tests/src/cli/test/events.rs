@@ -63,7 +63,8 @@ pub fn check(all: &Definitions, samples: &Samples, runs: &[EndedRun]) -> EventFi
                     let run = runs.iter().find(|run| run.task == *task && !reads_a_guess);
                     let key = run.and_then(|run| RunData::new(all, run).evaluate(step, key));
                     if let Some(key) = key.filter(|key| EventKey::of(Some(key)) != EventKey::of(Some(&value))) {
-                        let (key, value) = (key.as_str(), value.as_str());
+                        let key = key.as_str();
+                        let value = value.as_str();
                         found.warnings.push(format!(
                             "{label} would ignore its sample event: its `key` is {key}, and its `match` gives {value}"
                         ));

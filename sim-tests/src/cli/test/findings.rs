@@ -110,7 +110,8 @@ impl Findings {
             }
         }
         let workload = &trial.scenario.workload;
-        let (jobs, samples) = (workload.jobs.clone(), workload.samples.0.clone());
+        let jobs = workload.jobs.clone();
+        let samples = workload.samples.0.clone();
         self.trials.push(TrialLine { about, seconds, jobs, samples, runs, failure });
     }
 
@@ -195,7 +196,8 @@ impl Findings {
     }
 
     fn warn_of_what_stays_done(&mut self, all: &Definitions, samples: &Samples) {
-        let (mut needs_none, mut lists) = (BTreeSet::new(), BTreeSet::new());
+        let mut needs_none = BTreeSet::new();
+        let mut lists = BTreeSet::new();
         for (task, spec) in &all.tasks {
             for (name, step) in steps_of(spec) {
                 // A step with `repeat` cannot have an undo.
@@ -247,7 +249,8 @@ impl Findings {
                     .into(),
             );
         }
-        let (trials, failed) = (self.trials.len(), self.failures().count());
+        let trials = self.trials.len();
+        let failed = self.failures().count();
         let counts = [(self.warnings.len(), "warnings"), (self.not_exercised.len(), "not exercised")];
         let counts: String =
             counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("; {what}: {count}")).collect();

@@ -24,7 +24,8 @@ pub fn warnings(all: &Definitions) -> Vec<String> {
             if let Some((held, wanted)) = spec.concurrency.as_ref().zip(step.concurrency.as_ref().or(called))
                 && may_cross(&held.key, &wanted.key)
             {
-                let (held, wanted) = (&held.key, &wanted.key);
+                let held = &held.key;
+                let wanted = &wanted.key;
                 warnings.push(format!(
                     "two runs can wait for each other: {name} holds {held:?} while {label} needs {wanted:?}"
                 ));
@@ -44,7 +45,8 @@ fn may_cross(held: &str, wanted: &str) -> bool {
 
 /// Returns the ways through a task that no trial aims at.
 fn other_ways(task: &str, spec: &TaskSpec) -> Vec<String> {
-    let (mut ways, mut conditions) = (Vec::new(), BTreeSet::new());
+    let mut ways = Vec::new();
+    let mut conditions = BTreeSet::new();
     for (name, step) in steps_of(spec) {
         conditions.extend(&step.condition);
         let found = [
@@ -70,7 +72,8 @@ fn other_ways(task: &str, spec: &TaskSpec) -> Vec<String> {
 
 /// Returns what the stand-ins leave untested.
 pub fn gaps(all: &Definitions) -> BTreeSet<String> {
-    let (mut gaps, mut brokers) = (BTreeSet::new(), Vec::new());
+    let mut gaps = BTreeSet::new();
+    let mut brokers = Vec::new();
     let missing = all.triggered().into_iter().filter(|name| !all.tasks.contains_key(*name));
     gaps.extend(missing.map(|name| format!("task {name:?} is not in the files; a stand-in took its runs")));
     for (name, spec) in &all.tasks {
@@ -102,7 +105,9 @@ pub fn gaps(all: &Definitions) -> BTreeSet<String> {
 
 /// Returns what the simulations had in place of the real thing.
 pub fn replacements(all: &Definitions, samples: &Samples) -> Vec<String> {
-    let (mut work, mut answered, mut guessed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut work = BTreeSet::new();
+    let mut answered = BTreeSet::new();
+    let mut guessed = BTreeSet::new();
     for (name, spec) in &all.tasks {
         work.extend(spec.targets().map(|target| {
             match target {
@@ -160,7 +165,8 @@ fn endless_waits(task: &str, spec: &TaskSpec, has_deadline: bool) -> Vec<String>
     let finally = workflow.finally.iter().filter(|_| workflow.cleanup_timeout.is_none());
     let all = steps.chain(finally.map(|step| (step, "cleanup_timeout"))).filter(|((name, _), _)| !is_raced(name));
     all.filter_map(|((name, step), limit)| {
-        let (what, label) = (waits_for(step)?, step_label(task, name));
+        let what = waits_for(step)?;
+        let label = step_label(task, name);
         Some(format!("{label} can wait for ever for {what}: it has no `timeout`, and its workflow no `{limit}`"))
     })
     .collect()

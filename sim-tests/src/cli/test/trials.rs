@@ -80,8 +80,8 @@ impl Trial {
 
     fn with_fault(&self, (about, fault, distance): (&str, Fault, i64)) -> Self {
         let at = Millis(self.lead.0.saturating_add_signed(distance));
-        let (about, faults) =
-            (format!("{}; {about}", self.scenario.about), vec![PlannedFault { at, duration: Some(FAULT_TIME), fault }]);
+        let about = format!("{}; {about}", self.scenario.about);
+        let faults = vec![PlannedFault { at, duration: Some(FAULT_TIME), fault }];
         // A fault may fail a run that has a single attempt. The findings warn about that.
         let scenario = Scenario { about, faults, expect: Expect::default(), ..self.scenario.clone() };
         Self { scenario, lead: self.lead, purpose: Purpose::Fault, only_warns: false }
@@ -116,7 +116,8 @@ impl<'d> Planner<'d> {
         let mut consecutive = BTreeMap::new();
         let mut plain = all.plain_tasks();
         plain.retain(|name| !all.tasks[name].schedules.is_empty() && fits_a_scenario(&all.tasks[name]));
-        let (from, calendars) = (from.minute().saturating_add(Millis::from_mins(1)), compile_calendars(&all.calendars));
+        let from = from.minute().saturating_add(Millis::from_mins(1));
+        let calendars = compile_calendars(&all.calendars);
         let (mut due, mut clock_changes, mut notes) =
             <(BTreeMap<_, BTreeSet<_>>, BTreeMap<_, BTreeSet<_>>, BTreeMap<_, _>)>::default();
         for (name, spec) in &all.tasks {

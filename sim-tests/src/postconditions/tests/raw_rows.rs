@@ -49,7 +49,9 @@ fn role() -> Detail {
 }
 
 fn audit(index: u64, by: &str) -> Detail {
-    let (by, did, to) = (Actor { name: by.into(), ..Actor::default() }, "delete_role".into(), "reader".into());
+    let by = Actor { name: by.into(), ..Actor::default() };
+    let did = "delete_role".into();
+    let to = "reader".into();
     stored(
         NAMES,
         schema::audit_key(PARTITION, NOW, position(index)),
@@ -62,7 +64,8 @@ fn a_deletion_must_remove_the_row_and_be_audited() {
     let delete = Command::DeleteRole { name: "reader".into() };
     assert_detects("is deleted", &[role()], delete.clone(), Reply::Done, &[deletion(&role())], &[]);
     let by = Actor { name: "file:admin".into(), ..Actor::default() };
-    let (command, done) = (Command::By(Box::new(Authenticated { by, command: delete })), deletion(&role()));
+    let command = Command::By(Box::new(Authenticated { by, command: delete }));
+    let done = deletion(&role());
     let rows = |by| [done.clone(), audit(INDEX, by)];
     assert_detects("the audit log got", &[role()], command, Reply::Done, &rows("file:admin"), &rows("file:other"));
 }
@@ -72,7 +75,8 @@ fn a_full_audit_log_drops_the_busiest_callers_oldest_row() {
     let rows = [audit(1, "few"), audit(2, "many"), audit(3, "many"), audit(4, "many")];
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 3, max_rows: 9 };
     for wrong in [0, 2] {
-        let (command, reply) = (trim.clone(), Reply::Lines { done: 1 });
+        let command = trim.clone();
+        let reply = Reply::Lines { done: 1 };
         assert_detects("expired or excess", &rows, command, reply, &[deletion(&rows[1])], &[deletion(&rows[wrong])]);
     }
 }
@@ -91,7 +95,8 @@ fn only_expired_keys_are_removed() {
         stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
-    let (command, reply) = (Command::ExpireKeys { before: after(5), max_keys: 9 }, Reply::Lines { done: 1 });
+    let command = Command::ExpireKeys { before: after(5), max_keys: 9 };
+    let reply = Reply::Lines { done: 1 };
     assert_detects("only expired keys", &rows, command, reply, &[deletion(&rows[0])], &[deletion(&rows[1])]);
 }
 
@@ -103,7 +108,8 @@ fn deleting_a_namespace_removes_only_its_own_queues() {
     let rows = [namespace("a"), queue("a"), queue("b")];
     let all = rows.each_ref().map(deletion);
     let delete = Command::DeleteNamespace { namespace: "a".into(), force: false, max_keys: 9 };
-    let (command, reply) = (delete, Reply::Namespace(NamespaceChange::Deleted));
+    let command = delete;
+    let reply = Reply::Namespace(NamespaceChange::Deleted);
     assert_detects("rows remain", &rows, command.clone(), reply.clone(), &all[..2], &all[..1]);
     assert_detects("another namespace", &rows, command, reply, &all[..2], &all);
 }
@@ -111,14 +117,16 @@ fn deleting_a_namespace_removes_only_its_own_queues() {
 #[test]
 fn unrelated_commands_remove_no_ledger_entry() {
     let entry = Detail::Stored(LEDGER.name, vec![1], Some(Vec::new()));
-    let (command, reply) = (Command::TrimTimers { before: NOW }, Reply::Done);
+    let command = Command::TrimTimers { before: NOW };
+    let reply = Reply::Done;
     assert_detects("no task or ledger entry", std::slice::from_ref(&entry), command, reply, &[], &[deletion(&entry)]);
 }
 
 #[test]
 fn not_found_is_a_violation_if_the_row_exists() {
     let rejected = |code| Reply::Rejected(Rejection::new(code, "no"));
-    let (delete_role, quota) = (Command::DeleteRole { name: "reader".into() }, Quota::default());
+    let delete_role = Command::DeleteRole { name: "reader".into() };
+    let quota = Quota::default();
     let set_quota = Command::SetQuota { namespace: "a".into(), quota };
     for (command, code) in [(delete_role, Code::RoleNotFound), (set_quota, Code::NamespaceNotFound)] {
         assert_eq!(violations(&[], &command, rejected(code), &[]), [""; 0]);

@@ -55,7 +55,8 @@ async fn probe_old_token_and_secret(
     }
     recorder.record(Event::Access(AuthEvent::Revoked { token: name.clone() }));
     let tries = nodes.iter().map(async |node| {
-        let (sent_at, outcome) = (recorder.now(), put_queue(node, &key, RECREATED_NAMESPACE, 1).await);
+        let sent_at = recorder.now();
+        let outcome = put_queue(node, &key, RECREATED_NAMESPACE, 1).await;
         recorder.record(Event::Access(AuthEvent::UsedRevoked { token: name.clone(), sent_at, outcome }));
     });
     join_all(tries).await;

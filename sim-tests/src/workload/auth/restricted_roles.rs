@@ -95,7 +95,8 @@ async fn probe_foreign_claim(nodes: &mut VecDeque<String>, stop: &AtomicBool, ro
         claim_id: Some(round.to_owned()),
         ..ClaimRequest::new(WORKER, vec![queue.to_owned()])
     };
-    let (own, others) = (claim(BACKLOG), claim(EMPTY_QUEUE));
+    let own = claim(BACKLOG);
+    let others = claim(EMPTY_QUEUE);
     let claimed = call_with_retry(nodes, stop, |client| {
         let own = own.clone();
         async move { client.claim(&own).await }
@@ -199,7 +200,8 @@ async fn probe_secret_redirect(nodes: &mut VecDeque<String>, stop: &AtomicBool, 
         let env = [("URL", url), ("KEY", secret)].map(|(name, text)| (name.to_owned(), text.to_owned())).into();
         TaskSpec::plain(Vec::new(), Target::Exec(ExecTarget { env, ..ExecTarget::new(vec!["/bin/send".into()]) }))
     };
-    let (original_url, other_url) = ("http://10.0.9.1:1/", "http://10.0.9.2:1/");
+    let original_url = "http://10.0.9.1:1/";
+    let other_url = "http://10.0.9.2:1/";
     for (original, redirected) in [
         (webhook(original_url, "hush"), webhook(other_url, REDACTED)),
         (program(original_url, "hush"), program(other_url, REDACTED)),

@@ -62,7 +62,8 @@ impl Publisher for Brokers {
         Box::pin(async move {
             let header = |name: &str| message.headers.iter().find(|(other, _)| other == name).map(|(_, text)| text);
             let run = header("campanile-run-id").and_then(|run| run.parse().ok()).ok_or("the message names no run")?;
-            let (task, key) = (header("campanile-task").map_or("", String::as_str), message.id.clone());
+            let task = header("campanile-task").map_or("", String::as_str);
+            let key = message.id.clone();
             let attempt = self.stand_ins.arrive(run, key.unwrap_or_default(), task, self.stand_ins.step_of(run));
             sleep(attempt.takes).await;
             self.stand_ins.answer(&attempt, !attempt.fails);

@@ -120,7 +120,8 @@ fn read_by(definition: &impl Serialize, root: &str) -> Value {
             _ => {}
         }
     }
-    let (definition, mut texts) = (serde_json::to_value(definition).unwrap_or_default(), Vec::new());
+    let definition = serde_json::to_value(definition).unwrap_or_default();
+    let mut texts = Vec::new();
     collect(&definition, "", &mut texts);
     texts.retain(|(field, _)| *field != "description");
     texts.sort_by_key(|(field, _)| CONDITIONS.iter().position(|other| other == field).unwrap_or(CONDITIONS.len()));
@@ -150,7 +151,8 @@ fn is_name_char(c: char) -> bool {
 fn read_in(text: &str, root: &str, is_condition: bool) -> Value {
     let mut value = Value::Null;
     for (at, _) in text.match_indices(root) {
-        let (before, after) = (&text[..at], &text[at + root.len()..]);
+        let before = &text[..at];
+        let after = &text[at + root.len()..];
         if !before.ends_with(|c| is_name_char(c) || c == '.') && !after.starts_with(is_name_char) {
             let (path, rest) = split_path(after);
             merge(&mut value, nest(&path, leaf(before.trim_end(), rest.trim_start(), is_condition)));
@@ -227,7 +229,8 @@ fn leaf(before: &str, after: &str, is_condition: bool) -> Value {
 }
 
 fn is_operand_of_logic(before: &str, after: &str) -> bool {
-    let (before, after) = (before.trim_end_matches(['(', '!', ' ']), after.trim_start_matches([')', ' ']));
+    let before = before.trim_end_matches(['(', '!', ' ']);
+    let after = after.trim_start_matches([')', ' ']);
     (before.is_empty() || before.ends_with(['&', '|', ','])) && (after.is_empty() || after.starts_with(['&', '|']))
 }
 

@@ -59,7 +59,8 @@ pub async fn run(
     let recorder = stand_ins.recorder.clone();
     let driver = Driver { nodes: Nodes::new(nodes, NAMESPACE), stand_ins, time };
     if let Err(error) = driver.run(&jobs, &stop).await {
-        let (what, error) = ("the result of the definitions".to_owned(), error.to_string());
+        let what = "the result of the definitions".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -135,17 +136,23 @@ impl Driver {
     /// Submits a job, and fails, cancels and retries its run as the job says.
     async fn follow(mut self, number: usize, job: &Job, start: Instant) -> Result<(), Error> {
         sleep_until(start + job.at.to_std()).await;
-        let (setup, task, key) = (self.stand_ins.setup.clone(), &job.task, format!("job-{number}"));
+        let setup = self.stand_ins.setup.clone();
+        let task = &job.task;
+        let key = format!("job-{number}");
         if let Some(trigger) = job.trigger {
             let event = &setup.trigger_event(task, trigger, key);
             let send = |client: Client| async move { client.send_event(event).await };
             self.ask(|| format!("an event for task {task:?}"), send).await;
             return Ok(());
         }
-        let (mut request, mut options) = (JobRequest::default(), SubmitOptions::default());
-        (request.payload, request.key) = (setup.payloads.get(task).cloned(), Some(key.clone()));
+        let mut request = JobRequest::default();
+        let mut options = SubmitOptions::default();
+        request.payload = setup.payloads.get(task).cloned();
+        request.key = Some(key.clone());
         options.idempotency_ttl = Some(limits::IDEMPOTENCY_TTL_MAX);
-        let (request, options, key) = (&request, &options, &format!("{key}-retry"));
+        let request = &request;
+        let options = &options;
+        let key = &format!("{key}-retry");
         let trouble = self.stand_ins.make_trouble(job);
         let submit = |client: Client| async move { client.submit_job(task, request, options).await };
         let Some(submitted) = self.ask(|| format!("a job for task {task:?}"), submit).await else { return Ok(()) };
@@ -174,7 +181,8 @@ impl Driver {
 
     /// Waits for the end of a run. It has the job's trouble until then, or until it is cancelled.
     async fn finish(&mut self, run: RunId, job: &Job, trouble: TroubleGuard<'_>) -> Result<Option<RunState>, Error> {
-        let (cancel_at, mut trouble) = (job.cancel.as_ref(), Some(trouble));
+        let cancel_at = job.cancel.as_ref();
+        let mut trouble = Some(trouble);
         loop {
             if let Some(_held) = trouble.take_if(|_| cancel_at.is_some_and(|label| self.stand_ins.has_begun(label))) {
                 let cancel = |client: Client| async move { client.cancel_run(run).await };
@@ -205,7 +213,8 @@ impl Driver {
         let setup = self.stand_ins.setup.clone();
         let has_broadcast = setup.definitions.tasks.values().any(|spec| spec.broadcast.is_some());
         let margin = if has_broadcast { BROADCAST_MARGIN } else { SKIP_MARGIN };
-        let (mut sent, mut written_at) = (0, Instant::now());
+        let mut sent = 0;
+        let mut written_at = Instant::now();
         loop {
             if self.time.is_some() && written_at.elapsed() >= WRITE_INTERVAL {
                 self.nodes.call_with_retry(|client| async move { client.create_namespace(NAMESPACE).await }).await?;
@@ -242,11 +251,14 @@ impl Driver {
 
     /// Sends what a running step waits for, unless a job withholds it, or holds the step in order to cancel it.
     async fn answer(&mut self, view: &RunView, step: &StepView, number: u64) -> Result<(), Error> {
-        let (setup, run, name) = (self.stand_ins.setup.clone(), view.id, &step.step);
+        let setup = self.stand_ins.setup.clone();
+        let run = view.id;
+        let name = &step.step;
         let label = step_label(view.task.as_deref().unwrap_or_default(), name);
         let Some(answer) = setup.answers.get(&label) else { return Ok(()) };
         let trouble = self.stand_ins.begin(run, &[&label]);
-        let (output, fails) = (&setup.outputs.get(&label).cloned(), trouble.fails);
+        let output = &setup.outputs.get(&label).cloned();
+        let fails = trouble.fails;
         let subject = &Json::from_value(&label.as_str().into());
         let send = |client: Client| async move {
             match answer {
@@ -303,7 +315,8 @@ impl Driver {
         }
         time.iter().for_each(|time| time.allow_until(Timestamp::LAST));
         // The end of a run may start another one, so the namespace must be idle twice.
-        let (since, mut was_idle) = (Instant::now(), false);
+        let since = Instant::now();
+        let mut was_idle = false;
         let live = loop {
             let live = self.live_runs().await?;
             let is_idle = live.is_empty() && !time.as_ref().is_some_and(FastForward::has_delayed_match);
@@ -330,7 +343,8 @@ impl Driver {
     }
 
     async fn live_runs(&mut self) -> Result<Vec<RunView>, Error> {
-        let (mut filter, mut runs) = (RunFilter::default(), Vec::new());
+        let mut filter = RunFilter::default();
+        let mut runs = Vec::new();
         filter.states = vec![RunState::Pending, RunState::Running, RunState::Retrying];
         loop {
             let query = &filter;

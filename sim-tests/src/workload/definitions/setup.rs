@@ -62,7 +62,8 @@ impl Setup {
     }
 
     fn add_samples(&mut self, own: &Definitions, samples: &Samples, name: &String) {
-        let (spec, sample) = (&own.tasks[name], samples.0.get(name).cloned().unwrap_or_default());
+        let spec = &own.tasks[name];
+        let sample = samples.0.get(name).cloned().unwrap_or_default();
         let guessed = || sample.event.clone().or_else(|| guess::payload(own, name));
         let payload = sample.payload.or_else(|| spec.payload.is_none().then(guessed)?);
         self.payloads.extend(payload.map(|payload| (name.clone(), payload)));
@@ -90,8 +91,11 @@ impl Setup {
                 Resource::Hook(hook) => _ = self.secrets.insert(hook.secret.clone()),
                 Resource::Alert(alert) => {
                     let Some(notify) = &mut alert.notify else { continue };
-                    (notify.url, notify.headers) = (format!("http://{receiver}/"), BTreeMap::new());
-                    (notify.mail, notify.body, notify.other_urls) = (None, None, Vec::new());
+                    notify.url = format!("http://{receiver}/");
+                    notify.headers = BTreeMap::new();
+                    notify.mail = None;
+                    notify.body = None;
+                    notify.other_urls = Vec::new();
                 }
             }
         }
@@ -135,7 +139,8 @@ impl Setup {
 
     /// Returns the tasks, each after those that it triggers.
     pub fn tasks_in_order(&self) -> Vec<(&String, NamedTask)> {
-        let (tasks, graph) = (&self.definitions.tasks, TriggerGraph::new(&self.definitions.tasks));
+        let tasks = &self.definitions.tasks;
+        let graph = TriggerGraph::new(&self.definitions.tasks);
         let mut all: Vec<_> =
             tasks.iter().map(|(name, spec)| (name, self.definitions.named_task(name, spec.clone()))).collect();
         all.sort_by_cached_key(|(name, _)| graph.rank(name));

@@ -114,10 +114,12 @@ impl StandIns {
 
     /// Notes that a task or step with these labels has begun.
     pub(super) fn begin(&self, run: RunId, labels: &[&str]) -> Trouble {
-        let (State { jobs, begun, .. }, mut trouble) = (&mut *self.state(), Trouble::default());
+        let State { jobs, begun, .. } = &mut *self.state();
+        let mut trouble = Trouble::default();
         let is_named = |label: &&String| labels.contains(&label.as_str());
         for job in jobs {
-            let (held, failed) = (job.cancel.as_ref().filter(is_named), job.fail.as_ref().filter(is_named));
+            let held = job.cancel.as_ref().filter(is_named);
+            let failed = job.fail.as_ref().filter(is_named);
             failed
                 .or(held)
                 .into_iter()
@@ -195,7 +197,8 @@ impl StandIns {
     pub(super) fn start_worker(&self, nodes: &Nodes, number: usize, labels: &Labels, queues: &BTreeSet<String>) {
         for (part, queues) in Vec::from_iter(queues.clone()).chunks(QUEUES_PER_CLAIM).enumerate() {
             let new = ClaimRequest::new(format!("stand-in-{number}-{part}"), queues.to_vec());
-            let (max, labels) = (RUNS_PER_CLAIM, labels.clone());
+            let max = RUNS_PER_CLAIM;
+            let labels = labels.clone();
             let request = ClaimRequest { max, wait: CLAIM_WAIT, lease: LEASE, labels, ..new };
             campanile_seam::spawn(self.clone().work(nodes.clone(), request));
         }
@@ -225,7 +228,8 @@ impl StandIns {
         }
         let step = workflow.map(|step| (step_label(&step.task, &step.step), step.undo));
         let attempt = self.arrive(run, occurrence.to_string(), &task, step);
-        let (end, mut is_done) = (Instant::now() + attempt.takes, !attempt.fails);
+        let end = Instant::now() + attempt.takes;
+        let mut is_done = !attempt.fails;
         while is_done && Instant::now() + RETRY_DELAY < end {
             sleep(RETRY_DELAY).await;
             is_done = holds_lease(&mut nodes, heartbeat).await;
@@ -236,7 +240,8 @@ impl StandIns {
             return;
         }
         let done = RunReport { output: attempt.output, ..RunReport::new(run, token, WorkResult::Succeed) };
-        let (error, retry) = (Some(FAILURE.to_owned()), Some(RetryAsked::Never));
+        let error = Some(FAILURE.to_owned());
+        let retry = Some(RetryAsked::Never);
         let failed = RunReport { error, retry, ..RunReport::new(run, token, WorkResult::Fail) };
         let completion = &CompleteRequest { worker, runs: vec![if is_done { done } else { failed }] };
         nodes.call_with_retry(|client: Client| async move { client.complete(completion).await }).await.ok();
@@ -260,7 +265,8 @@ impl StandIns {
         let run = text("campanile-run-id").and_then(|run| run.parse().ok()).ok_or("the webhook names no run")?;
         let step = text("campanile-workflow").zip(text("campanile-step"));
         let step = step.map(|(workflow, step)| (step_label(workflow, step), text("campanile-undo").is_some()));
-        let (key, task) = (text("webhook-id").unwrap_or_default(), text("campanile-task").unwrap_or_default());
+        let key = text("webhook-id").unwrap_or_default();
+        let task = text("campanile-task").unwrap_or_default();
         let attempt = self.arrive(run, key.to_owned(), task, step);
         let (status, delay) = match receiver.pick_reaction("/") {
             Reaction::Hang => std::future::pending().await,

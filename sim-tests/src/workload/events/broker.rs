@@ -45,7 +45,9 @@ struct State {
 
 impl Broker {
     pub fn new(seed: u64, start: Timestamp, recorder: Recorder) -> Self {
-        let (rng, log, queue) = (SmallRng::seed_from_u64(seed), Vec::new(), Vec::new());
+        let rng = SmallRng::seed_from_u64(seed);
+        let log = Vec::new();
+        let queue = Vec::new();
         let state = State { rng, log, early: Some(Vec::new()), committed: 0, queue, unacknowledged: 0 };
         Self { state: Arc::new(Mutex::new(state)), recorder, start }
     }

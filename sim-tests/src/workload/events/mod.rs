@@ -37,10 +37,12 @@ const LONGEST_WAIT_MS: u64 = 900;
 
 /// Runs until `stop` is set and the inbox is empty.
 pub async fn run(nodes: Vec<String>, broker: Broker, rng: SmallRng, recorder: Recorder, stop: Arc<AtomicBool>) {
-    let (nodes, generator) = (Nodes::new(nodes, NAMESPACE), Generator::new(rng));
+    let nodes = Nodes::new(nodes, NAMESPACE);
+    let generator = Generator::new(rng);
     let driver = Driver { nodes, generator, broker, recorder: recorder.clone(), sent: Vec::new() };
     if let Err(error) = driver.run(&stop).await {
-        let (what, error) = ("the result of the event workload".to_owned(), error.to_string());
+        let what = "the result of the event workload".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -118,7 +120,8 @@ impl Driver {
 
     /// Does one random thing.
     async fn act(&mut self) -> Result<(), Error> {
-        let (topic, count) = (self.generator.pick([LOG_TOPIC, QUEUE_TOPIC]), self.generator.pick([1, 1, 1, 2, 6]));
+        let topic = self.generator.pick([LOG_TOPIC, QUEUE_TOPIC]);
+        let count = self.generator.pick([1, 1, 1, 2, 6]);
         let task = self.generator.pick([PING_TASK, CHANGING_TASKS[0]]);
         match self.generator.rng.random_range(0..21) {
             0..7 => self.send(count).await,
@@ -128,7 +131,8 @@ impl Driver {
                 Ok(())
             }
             14..16 => {
-                let (name, spec) = (self.generator.pick(CHANGING_TASKS), self.generator.task());
+                let name = self.generator.pick(CHANGING_TASKS);
+                let spec = self.generator.task();
                 self.put_task(name, &spec).await
             }
             16 => self.put_source(topic).await,
@@ -143,7 +147,8 @@ impl Driver {
     }
 
     fn add_to_broker(&mut self, topic: &str) {
-        let (event, is_poison) = (self.generator.event(), self.generator.rng.random_bool(0.1));
+        let event = self.generator.event();
+        let is_poison = self.generator.rng.random_bool(0.1);
         self.broker.add(topic, &event, is_poison);
         self.record(InboxEvent::Sent { id: event.id });
     }
@@ -181,12 +186,14 @@ impl Driver {
 
     /// Replays a task's unfired events, and returns whether that has left none. A paused task refuses.
     async fn replay(&mut self, task: &str) -> Result<bool, Error> {
-        let (mut selection, mut is_complete) = (MatchSelection::default(), true);
+        let mut selection = MatchSelection::default();
+        let mut is_complete = true;
         loop {
             let asked = &selection;
             let page =
                 self.nodes.call_with_retry(|client| async move { client.replay_matches(task, asked).await }).await?;
-            (is_complete, selection.page_token) = (is_complete && page.left.is_empty(), page.next_page_token);
+            is_complete = is_complete && page.left.is_empty();
+            selection.page_token = page.next_page_token;
             if selection.page_token.is_none() {
                 return Ok(is_complete);
             }
@@ -225,7 +232,8 @@ impl Driver {
     async fn retry_workflows(&mut self) -> Result<(), Error> {
         self.put_task(WORKFLOW_TASK, &idle_workflow()).await?;
         let mut failed = RunSelection::default();
-        (failed.task, failed.states) = (Some(WORKFLOW_TASK.to_owned()), vec![RunState::Failed]);
+        failed.task = Some(WORKFLOW_TASK.to_owned());
+        failed.states = vec![RunState::Failed];
         loop {
             let asked = &failed;
             let retry = |client: Client| async move { client.retry_runs(asked).await };

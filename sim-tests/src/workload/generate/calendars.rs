@@ -47,7 +47,8 @@ impl Generator {
 
     /// Returns one to three spans of a few seconds around `now`.
     fn spans(&mut self, now: Timestamp) -> Vec<(Timestamp, Timestamp)> {
-        let (mut spans, mut until) = (Vec::new(), now.saturating_sub(Millis::from_secs(5)));
+        let mut spans = Vec::new();
+        let mut until = now.saturating_sub(Millis::from_secs(5));
         for _ in 0..self.rng.random_range(1..=3) {
             let from = until.saturating_add(Millis(100 * self.rng.random_range(1..50)));
             until = from.saturating_add(Millis(100 * self.rng.random_range(10..60)));
@@ -59,17 +60,20 @@ impl Generator {
     /// Generates one of [`CALENDARS`].
     pub fn calendar(&mut self, name: &str, now: Timestamp) -> CalendarSpec {
         let is_tomorrow = self.rng.random_bool(0.6);
-        let (day, spans) = (self.other_day(now, is_tomorrow), self.spans(now));
+        let day = self.other_day(now, is_tomorrow);
+        let spans = self.spans(now);
         let hours = |(from, until): &(_, _)| format!("{}-{}", self.local(*from).1, self.local(*until).1);
         let hours: Vec<String> = spans.iter().map(hours).collect();
         let window = |(from, until): (Timestamp, Timestamp)| json!({"from": from, "until": until});
         let windows: Vec<Value> = self.spans(now).into_iter().map(window).collect();
-        let (near, far) = (Millis::from_secs(1800), Millis::from_hours(49));
+        let near = Millis::from_secs(1800);
+        let far = Millis::from_hours(49);
         let whole_day = window(match is_tomorrow {
             true => (now.saturating_add(near), now.saturating_add(far)),
             false => (now.saturating_sub(far), now.saturating_sub(near)),
         });
-        let (date, weekday) = (day.to_string(), day.weekday().to_string());
+        let date = day.to_string();
+        let weekday = day.weekday().to_string();
         let mut calendar = match (name, self.rng.random_range(0..4)) {
             ("open", 0) => json!({"weekdays": ["mon-sun"], "except_dates": [date]}),
             ("open", 1) => json!({"weekdays": [format!("{}-{}", day.weekday().succ(), day.weekday().pred())]}),

@@ -451,7 +451,9 @@ fn event_of(fault: &Fault) -> Option<&'static str> {
 /// Generates the plans of a sweep. Returns the task fields used, the (event, field) pairs, and the routes called.
 fn sweep() -> (BTreeSet<String>, BTreeSet<(&'static str, String)>, BTreeSet<&'static str>) {
     let scenario = scenario::read_str(scenario::DEFAULT, "default".as_ref()).unwrap();
-    let (mut generated, mut followed, mut called) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut generated = BTreeSet::new();
+    let mut followed = BTreeSet::new();
+    let mut called = BTreeSet::new();
     for seed in 0..SEEDS {
         let plan = plan(&scenario, start(&scenario, seed), seed);
         let mut put: BTreeMap<String, (Millis, BTreeSet<String>)> = BTreeMap::new();
@@ -524,7 +526,9 @@ fn worker_workload_uses_the_fields_that_plans_omit() {
 
 #[test]
 fn generated_workflows_use_every_field() {
-    let (document, mut all, mut used) = (campanile_server::openapi().unwrap(), BTreeSet::new(), BTreeSet::new());
+    let document = campanile_server::openapi().unwrap();
+    let mut all = BTreeSet::new();
+    let mut used = BTreeSet::new();
     for name in ["Workflow", "Step"] {
         let schema = &document["components"]["schemas"][name];
         assert!(schema["properties"].is_object(), "there is no schema {name}");
@@ -552,8 +556,10 @@ fn some_seeds_generate_workflows() {
 
 #[test]
 fn calendar_workload_uses_every_field_of_calendars() {
-    let (document, now) = (campanile_server::openapi().unwrap(), Scenario::default().start);
-    let (mut all, mut used) = (all_fields(&document), BTreeSet::new());
+    let document = campanile_server::openapi().unwrap();
+    let now = Scenario::default().start;
+    let mut all = all_fields(&document);
+    let mut used = BTreeSet::new();
     all.retain(|field| CALENDAR_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     collect_schema_fields(&document, &document["components"]["schemas"]["CalendarSpec"], "", &mut all);
     for field in ["labels", "titles"] {
@@ -571,7 +577,8 @@ fn calendar_workload_uses_every_field_of_calendars() {
 
 #[test]
 fn event_workload_uses_every_field_of_triggers() {
-    let (mut all, mut used) = (all_fields(&campanile_server::openapi().unwrap()), BTreeSet::new());
+    let mut all = all_fields(&campanile_server::openapi().unwrap());
+    let mut used = BTreeSet::new();
     all.retain(|field| EVENT_WORKLOAD_FIELDS.iter().any(|prefix| field.starts_with(prefix)));
     for (field, why) in [
         ("target.publish.templates", "it changes only the topic, which real brokers test"),

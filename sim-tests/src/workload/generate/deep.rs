@@ -24,19 +24,23 @@ pub fn apply(scenario: &mut Scenario, may_resize: bool, seed: u64) {
     }
     scenario.workload = match position % 5 {
         4 if may_resize || scenario.nodes == 3 => {
-            (scenario.nodes, scenario.swarm, scenario.faults) = (3, None, repairs(scenario.span, seed));
+            scenario.nodes = 3;
+            scenario.swarm = None;
+            scenario.faults = repairs(scenario.span, seed);
             return;
         }
         3 => Workload { random_workflows: 100, random_machines: 100, deep: true, ..Workload::default() },
         _ => Workload { random_recovery: 100, random_functions: 100, deep: true, ..Workload::default() },
     };
     // Its seconds cost twice as much as those of other seeds.
-    (scenario.span, scenario.final_phase) = (Millis(scenario.span.0 / 2), false);
+    scenario.span = Millis(scenario.span.0 / 2);
+    scenario.final_phase = false;
 }
 
 fn repairs(span: Millis, seed: u64) -> Vec<PlannedFault> {
     let mut rng = faults::world_stream(seed, *b"repairs-");
-    let (leader, follower) = (NodeSelector::Role(NodeRole::Leader), NodeSelector::Role(NodeRole::Follower));
+    let leader = NodeSelector::Role(NodeRole::Leader);
+    let follower = NodeSelector::Role(NodeRole::Follower);
     let rounds = (0..span.0 / REPAIR_PERIOD.0).flat_map(|round| {
         let begin = round * REPAIR_PERIOD.0 + rng.random_range(3000..6000);
         let lag = rng.random_range(2000..4000);

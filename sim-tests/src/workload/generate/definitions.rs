@@ -147,8 +147,10 @@ fn read(documents: &[Value], start: Timestamp) -> Result<Definitions, String> {
 
 /// Generates definitions and jobs for a workload that begins at `start`.
 pub fn definitions(start: Timestamp, span: Millis, rng: &mut SmallRng) -> (Definitions, Vec<Job>) {
-    let (fields, mut documents) = (fields(start), others());
-    let (mut all, mut names) = (read(&documents, start).expect("the fixed definitions are valid"), Vec::new());
+    let fields = fields(start);
+    let mut documents = others();
+    let mut all = read(&documents, start).expect("the fixed definitions are valid");
+    let mut names = Vec::new();
     // Some combinations are invalid, such as a broadcast of a webhook.
     while names.len() < TASKS {
         let name = format!("generated-{}", names.len());
@@ -199,7 +201,8 @@ mod tests {
     /// The fields are read from the published schema, so a new one fails this test until it is generated.
     #[test]
     fn every_field_of_a_task_is_generated() {
-        let (Scenario { start, span, .. }, mut generated) = (Scenario::default(), BTreeSet::new());
+        let Scenario { start, span, .. } = Scenario::default();
+        let mut generated = BTreeSet::new();
         for seed in 0..40 {
             let (all, _) = definitions(start, span, &mut SmallRng::seed_from_u64(seed));
             field_names(&serde_json::to_value(&all.tasks).unwrap(), &mut generated);

@@ -112,7 +112,8 @@ impl Generator {
     }
 
     fn trigger(&mut self) -> Value {
-        let (kind, source) = (self.pick([ORDER, PAYMENT, "shop.*"]), self.pick([None, Some(SOURCES[0])]));
+        let kind = self.pick([ORDER, PAYMENT, "shop.*"]);
+        let source = self.pick([None, Some(SOURCES[0])]);
         json!({"event": {"type": kind, "source": source, "if": self.pick([None, Some(FILTER)])}})
     }
 
@@ -132,7 +133,8 @@ impl Generator {
         if self.rng.random_bool(0.9) {
             data["passes"] = json!(self.rng.random_bool(0.5));
         }
-        let (kind, source) = (self.pick([ORDER, ORDER, PAYMENT, PAYMENT, PING]), self.pick(SOURCES));
+        let kind = self.pick([ORDER, ORDER, PAYMENT, PAYMENT, PING]);
+        let source = self.pick(SOURCES);
         CloudEvent::new(kind, source, format!("e{}", self.count)).with_data(&data)
     }
 }
@@ -146,8 +148,8 @@ mod tests {
 
     #[test]
     fn generated_tasks_and_events_are_valid() {
-        let (now, mut generator) =
-            (crate::scenario::Scenario::default().start, Generator::new(SmallRng::seed_from_u64(1)));
+        let now = crate::scenario::Scenario::default().start;
+        let mut generator = Generator::new(SmallRng::seed_from_u64(1));
         let changing: Vec<_> = (0..100).map(|_| ("a", generator.task())).collect();
         for (name, spec) in fixed_tasks().into_iter().chain(changing) {
             assert_eq!(check_definition(name, &spec, now).err(), None, "{spec:?}");

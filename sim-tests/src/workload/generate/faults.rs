@@ -150,7 +150,8 @@ pub fn panics(scenario: &Scenario, swarm: &Swarm, seed: u64) -> Vec<PlannedFault
     let busy = scenario.span.0 * (100 - QUIET_PERCENT) / 100;
     let generated = (0..rng.random_range(1..=2)).map(|_| {
         let node = NodeSelector::Role(if rng.random_bool(0.5) { NodeRole::Leader } else { NodeRole::Any });
-        let (at, lasts) = (Millis(rng.random_range(0..busy.max(1))), Some(Millis(3000)));
+        let at = Millis(rng.random_range(0..busy.max(1)));
+        let lasts = Some(Millis(3000));
         PlannedFault { at, duration: lasts, fault: Fault::Panic { node, part: None } }
     });
     generated.collect()
@@ -222,7 +223,8 @@ fn fault(name: &str, scenario: &Scenario, rng: &mut SmallRng) -> Fault {
         side
     };
     let one_way = |rng: &mut SmallRng| {
-        let (from, mut to) = (subset(rng), subset(rng));
+        let from = subset(rng);
+        let mut to = subset(rng);
         to.retain(|node| !from.contains(node));
         if to.is_empty() {
             to = nodes.iter().copied().filter(|node| !from.contains(node)).collect();

@@ -364,7 +364,8 @@ mod tests {
     fn a_majority_is_never_lost() {
         for nodes in 1..=7 {
             let scenario = Scenario { nodes, ..scenario_with_faults([LOSE_NODE]) };
-            let (mut most, end) = (0, scenario.span);
+            let mut most = 0;
+            let end = scenario.span;
             for seed in 0..100 {
                 let lost = plan(&scenario, scenario.start, seed).faults;
                 assert!(lost.iter().all(|planned| planned.at < end && planned.duration.is_none()));
@@ -428,9 +429,11 @@ mod tests {
         for seed in [4, 7, 121] {
             let other = variant(seed, 3);
             assert_eq!((world_seed(seed), world_seed(other), variant(other, 3)), (seed, seed, other));
-            let (first, second) = (resolve_scenario(&full, seed), resolve_scenario(&full, other));
+            let first = resolve_scenario(&full, seed);
+            let second = resolve_scenario(&full, other);
             assert_eq!((first.nodes, first.start), (second.nodes, second.start));
-            let (first, second) = (plan(&full, first.start, seed), plan(&full, second.start, other));
+            let first = plan(&full, first.start, seed);
+            let second = plan(&full, second.start, other);
             assert_eq!((&first.faults, &first.bounds), (&second.faults, &second.bounds));
             assert_ne!(first.operations, second.operations);
         }
@@ -443,7 +446,8 @@ mod tests {
         for seed in 0..12 {
             let text = expand_scenario(&full, seed).text().unwrap();
             let written = scenario::read_str(&text, "written".as_ref()).unwrap();
-            let (resolved, start) = (resolve_scenario(&full, seed), super::start(&full, seed));
+            let resolved = resolve_scenario(&full, seed);
+            let start = super::start(&full, seed);
             let written_plan = written.plan().unwrap_or_else(|| plan(&written, start, seed));
             assert_eq!((written_plan, super::start(&written, seed)), (plan(&resolved, start, seed), start));
             assert_eq!(written.nodes, resolved.nodes);

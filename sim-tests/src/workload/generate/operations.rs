@@ -107,12 +107,17 @@ impl Generator {
         }
         let spec = self.spec(rng, &name);
         let mut key = None;
-        let (mut if_version, mut create_only, mut initial_state) = (None, false, None);
+        let mut if_version = None;
+        let mut create_only = false;
+        let mut initial_state = None;
         match rng.random_range(0..12) {
             0 => if_version = Some(rng.random_range(1..4)),
             1 if name != UNNAMED => create_only = true,
             // Restores a task, as from an exported list.
-            10.. if name != UNNAMED => (create_only, initial_state) = (true, Some(restored_state(rng))),
+            10.. if name != UNNAMED => {
+                create_only = true;
+                initial_state = Some(restored_state(rng));
+            }
             2 if name != UNNAMED => key = Some(format!("k{client}-{}", rng.random_range(0..20))),
             _ => {}
         }
@@ -140,7 +145,8 @@ impl Generator {
                 1 => put(String::new(), spec(rng, self.timing)),
                 2..6 => {
                     let spec = Box::new(spec(rng, self.timing));
-                    let (if_version, idempotency_key) = (None, None);
+                    let if_version = None;
+                    let idempotency_key = None;
                     let name = format!("c{client}-{number}");
                     let initial_state = rng.random_bool(0.3).then(|| restored_state(rng));
                     Action::Put { name, spec, if_version, create_only: true, idempotency_key, initial_state }

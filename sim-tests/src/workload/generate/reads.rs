@@ -52,12 +52,14 @@ pub fn ledger(rng: &mut SmallRng, name: String, timing: TimeContext) -> Action {
 }
 
 pub fn preview(rng: &mut SmallRng, name: String, timing: TimeContext) -> Action {
-    let (count, after) = (count(rng), after(rng, timing));
+    let count = count(rng);
+    let after = after(rng, timing);
     Action::Preview { name: or_scenario_task(rng, name), count, after }
 }
 
 pub fn preview_spec(rng: &mut SmallRng, spec: TaskSpec, timing: TimeContext) -> Action {
-    let (count, after) = (count(rng), after(rng, timing));
+    let count = count(rng);
+    let after = after(rng, timing);
     Action::PreviewSpec { spec: Box::new(spec), count, after }
 }
 

@@ -97,7 +97,10 @@ pub fn invalid_spec(rng: &mut SmallRng, timing: TimeContext) -> TaskSpec {
         1 => spec.remaining = Some(0),
         2 => spec.priority = 101,
         3 => spec.retry.max_attempts = 0,
-        4 => (spec.start_at, spec.end_at) = (Some(timing.start), Some(timing.start)),
+        4 => {
+            spec.start_at = Some(timing.start);
+            spec.end_at = Some(timing.start);
+        }
         _ => spec.schedules = vec![campanile_model::Schedule::Every(Millis(1))],
     }
     spec
@@ -192,7 +195,8 @@ fn schedule(rng: &mut SmallRng, timing: TimeContext) -> Value {
         1 => json!({"at": timing.after(rng.random_range(0..60))}),
         2..5 => json!({"every": format!("{}ms", rng.random_range(700..6000) * slow)}),
         5 => {
-            let (first, period) = (timing.after(rng.random_range(0..50)), rng.random_range(1..5));
+            let first = timing.after(rng.random_range(0..50));
+            let period = rng.random_range(1..5);
             match rng.random_range(0..4) {
                 0 => json!({"repeat": format!("R/{first}/PT{period}S")}),
                 1 => json!({"repeat": format!("R{}/{first}/P{period}D", rng.random_range(1..3))}),
@@ -204,7 +208,8 @@ fn schedule(rng: &mut SmallRng, timing: TimeContext) -> Value {
             cron(rng, &expression)
         }
         8 => {
-            let (first, step) = (rng.random_range(0..9), rng.random_range(1..6));
+            let first = rng.random_range(0..9);
+            let step = rng.random_range(1..6);
             cron(rng, &format!("{first}-59/{step} * * * * *"))
         }
         9 if rng.random_bool(0.3) => cron(rng, "*/4 * * * * * 2026-2030"),

@@ -19,7 +19,8 @@ const ACTIONS_WITHIN_MS: u64 = 1500;
 
 /// Generates a workflow with this name, and the child workflows that it may trigger.
 pub fn workflow_scripts(name: &str, rng: &mut SmallRng) -> Scripts {
-    let (mut scripts, mut child) = (Scripts::new(), None);
+    let mut scripts = Scripts::new();
+    let mut child = None;
     for depth in (1..=rng.random_range(0..=2)).rev() {
         let script = Generator::new(rng, child.take(), false).script(MAX_CHILD_STEPS);
         scripts.insert(child.insert(format!("{name}-child-{depth}")).clone(), script);
@@ -95,7 +96,9 @@ impl<'r> Generator<'r> {
     }
 
     fn script(mut self, max_steps: usize) -> Script {
-        let (mut workflow, mut steps, mut finally) = (Workflow::default(), Vec::new(), Vec::new());
+        let mut workflow = Workflow::default();
+        let mut steps = Vec::new();
+        let mut finally = Vec::new();
         for number in 0..self.rng.random_range(1..=max_steps) {
             let name = format!("s{number}");
             let mut step = self.step(&name, &steps, &[]);
@@ -200,7 +203,8 @@ impl<'r> Generator<'r> {
             (1, _) => {
                 let mut signal = Signal::default();
                 signal.fail_unless = self.rng.random_bool(0.5).then(|| "output.n > 0".to_owned());
-                let (mut step, is_sent) = (Step::signal(signal), self.is_root && self.rng.random_bool(0.8));
+                let mut step = Step::signal(signal);
+                let is_sent = self.is_root && self.rng.random_bool(0.8);
                 step.timeout = (!is_sent || self.rng.random_bool(0.3)).then_some(wait);
                 if is_sent {
                     let output = Some(Json::from_value(&json!({"n": self.rng.random_range(0..4)})));

@@ -71,7 +71,8 @@ pub async fn run(
         result = working => result,
     };
     if let Err(error) = result {
-        let (what, error) = ("the result of the job workload".to_owned(), error.to_string());
+        let what = "the result of the job workload".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -134,7 +135,8 @@ impl Driver {
         let settings = &QueueSettings { retention, ..QueueSettings::default() };
         self.nodes.call_with_retry(|client| async move { client.put_queue(QUEUE, settings).await }).await?;
         for (name, unknown_task, unreadable) in [("old", Some("ordered"), 3), ("new", None, 3)] {
-            let (rng, recorder) = (SmallRng::from_rng(&mut self.rng), self.recorder.clone());
+            let rng = SmallRng::from_rng(&mut self.rng);
+            let recorder = self.recorder.clone();
             let worker = Worker { name, unknown_task, unreadable, confirm: self.confirm, rng, recorder };
             campanile_seam::spawn(worker.run(self.nodes.clone()));
         }
@@ -159,7 +161,8 @@ impl Driver {
             14..16 => self.create_one_shot().await,
             16 => {
                 let mut selection = RunSelection::default();
-                (selection.all, selection.max) = (true, Some(2));
+                selection.all = true;
+                selection.max = Some(2);
                 let selection = &selection;
                 let retried = self.nodes.call_once(|client| async move { client.retry_runs(selection).await }).await;
                 retried.map(drop).or_else(|error| if is_transient(&error) { Ok(()) } else { Err(error) })
@@ -200,7 +203,8 @@ impl Driver {
             let delay = *[None, None, None, near, near, Some(FAR)].choose(&mut self.rng).expect("there are choices");
             let job = self.next_job(task, delay.is_some());
             let mut request = self.request(&job);
-            (request.delay, request.key) = (delay, Some(job.number.to_string()));
+            request.delay = delay;
+            request.key = Some(job.number.to_string());
             request.priority = self.rng.random_bool(0.2).then_some(5);
             waiting.push((job.number, request));
         }
@@ -340,7 +344,8 @@ impl Driver {
         let mut failed = self.dead_letters(QUEUE).await?;
         failed.extend(self.dead_letters(SHORT).await?);
         let counts = self.nodes.call_with_retry(read_counts).await?;
-        let (evicted, expired) = (counts.dead_letters_evicted, counts.dead_letters_expired);
+        let evicted = counts.dead_letters_evicted;
+        let expired = counts.dead_letters_expired;
         self.record(JobEvent::Drained { failed, evicted, expired });
         let delete = |client: Client| async move { client.delete_namespace(NAMESPACE, true).await };
         unless("namespace_not_found", self.nodes.call_with_retry(delete).await).map(drop)
@@ -352,7 +357,8 @@ impl Driver {
             let of_task = || run.task.as_deref()?.rsplit('-').next();
             run.labels.get(NUMBER_LABEL).map(String::as_str).or_else(of_task)?.parse::<u64>().ok()
         };
-        let (mut numbers, mut page_token) = (Vec::new(), None::<String>);
+        let mut numbers = Vec::new();
+        let mut page_token = None::<String>;
         loop {
             let token = page_token.as_deref();
             let page = self.nodes.call_with_retry(|client| async move { client.list_dead(queue, None, token).await });

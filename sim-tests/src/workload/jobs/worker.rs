@@ -28,8 +28,11 @@ pub struct Worker {
 impl Worker {
     pub async fn run(mut self, mut nodes: Nodes) {
         let name = self.name;
-        let (wait, lease, handlers) = (Millis::from_secs(2), Millis::from_secs(3), Some(name.to_owned()));
-        let (grace, plain) = (self.unknown_task.map(|_| lease), ClaimRequest::new(name, vec![QUEUE.to_owned()]));
+        let wait = Millis::from_secs(2);
+        let lease = Millis::from_secs(3);
+        let handlers = Some(name.to_owned());
+        let grace = self.unknown_task.map(|_| lease);
+        let plain = ClaimRequest::new(name, vec![QUEUE.to_owned()]);
         let claim = &ClaimRequest { max: 8, wait, lease, handlers, grace, confirm: self.confirm, ..plain };
         let mut runs = Vec::new();
         loop {
@@ -69,7 +72,8 @@ impl Worker {
     /// Returns the job's number and the report, unless the worker loses the run.
     fn work(&mut self, claimed: &ClaimedAttempt) -> Option<(u64, RunReport)> {
         let job: Job = serde_json::from_str(claimed.payload.as_ref()?.as_str()).ok()?;
-        let (run, token) = (claimed.run, claimed.token);
+        let run = claimed.run;
+        let token = claimed.token;
         self.recorder.record(Event::Job(JobEvent::Claimed { job: job.clone(), run, token }));
         let is_unhandled = self.unknown_task == Some(claimed.task.as_str());
         // A run that all workers refuse before its last attempt would wait for minutes.

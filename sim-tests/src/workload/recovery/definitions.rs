@@ -99,7 +99,8 @@ fn with(mut value: Value, fields: &Value) -> Value {
 }
 
 fn billed(retry: &Value) -> Value {
-    let (hold, parts) = (work("['hold-' + string(payload.total)]"), work("['stock-0', 'stock-1']"));
+    let hold = work("['hold-' + string(payload.total)]");
+    let parts = work("['stock-0', 'stock-1']");
     let charge = work("['charge-' + string(payload.total), 'payment']");
     let refund = work("[steps.card.output, 'payment']");
     json!({"defaults": {"retry": retry}, "steps": {
@@ -121,7 +122,8 @@ fn billed(retry: &Value) -> Value {
 }
 
 pub fn all() -> Vec<(&'static str, TaskSpec)> {
-    let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": 1}));
+    let retry = json!({"max_attempts": 2, "initial": "50ms"});
+    let limit = json!({"key": "shop", "limit": 1});
     let seats = json!({"items": "payload.seats", "parallel": 2});
     let steps = json!({
         "lock": with(work("['lock']"), &json!({"undo": work("[steps.lock.output]")})),

@@ -61,7 +61,8 @@ pub async fn run(
     let driver =
         Driver { nodes, is_deep, rng, recorder: recorder.clone(), books: Books::default(), stop, last_runs: 0 };
     if let Err(error) = driver.run(kind, namespace, addresses, &world).await {
-        let (what, error) = (format!("the result of the {namespace} workload"), error.to_string());
+        let what = format!("the result of the {namespace} workload");
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -185,7 +186,8 @@ impl Driver {
     async fn submit(&mut self, task: &str, payload: Option<Json>) -> Result<RunId, Error> {
         let mut job = JobRequest::default();
         job.payload = payload;
-        let (job, options) = (&job, &SubmitOptions::default());
+        let job = &job;
+        let options = &SubmitOptions::default();
         Ok(self.nodes.call_once(|client| async move { client.submit_job(task, job, options).await }).await?.run)
     }
 

@@ -20,7 +20,8 @@ impl Driver {
         let task = if is_billed { BILLED } else { ORDERS[usize::from(self.rng.random_bool(0.3))] };
         let can_succeed = task != ORDERS[1];
         let mut order = Order { number, is_billed, seats: vec![1, 2, 3], total: Order::FIRST_TOTAL, can_succeed };
-        let (mut chain, mut done) = (vec![self.submit(task, Some(order.payload())).await?], None);
+        let mut chain = vec![self.submit(task, Some(order.payload())).await?];
+        let mut done = None;
         let mut plan = Plan::default();
         loop {
             let newest = chain[chain.len() - 1];
@@ -143,7 +144,10 @@ impl Driver {
         let from = self.rng.random_bool(0.7).then_some(RetryFrom::Failed);
         let mut request = RetryRequest { from, ..RetryRequest::default() };
         match self.rng.random_range(0..7) {
-            0 if run.in_doubt > 0 => (request.from, request.resend) = (Some(RetryFrom::Undo), true),
+            0 if run.in_doubt > 0 => {
+                request.from = Some(RetryFrom::Undo);
+                request.resend = true;
+            }
             0..=1 if run.failed_undos > 0 => request.from = Some(RetryFrom::Undo),
             2 if order.is_billed => {
                 order.total += 1;
@@ -160,7 +164,8 @@ impl Driver {
             3 => self.retry_step_by_hand(run.id, order).await?,
             4 => self.settle_by_books(order, run).await?,
             5 => {
-                (request.from, request.force) = (None, true);
+                request.from = None;
+                request.force = true;
                 let in_doubt = run.unsettled.iter().filter(|piece| piece.in_doubt).filter_map(|piece| piece.work_id);
                 self.books.lock().forced.extend(in_doubt.map(|id| (id, order.repeated_by_force())));
             }
@@ -192,8 +197,11 @@ impl Driver {
             let Some(id) = piece.work_id else { continue };
             let output = self.books.close(order.number, run.id).outputs.get(&id).cloned();
             let mut request = SettleRequest::new(output.is_some());
-            (request.step, request.item, request.undo) = (Some(piece.step.clone()), piece.item, piece.undo);
-            (request.work_id, request.output) = (piece.work_id, output.filter(|_| !piece.undo));
+            request.step = Some(piece.step.clone());
+            request.item = piece.item;
+            request.undo = piece.undo;
+            request.work_id = piece.work_id;
+            request.output = output.filter(|_| !piece.undo);
             if self.settle(piece.run, &request).await? {
                 let after = self.read(run.id).await?;
                 let is_in_doubt = after.unsettled.iter().any(|other| other.in_doubt && other.work_id == Some(id));

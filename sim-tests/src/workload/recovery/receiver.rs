@@ -83,7 +83,8 @@ impl Receiver {
     }
 
     pub async fn run(mut self, mut nodes: Nodes) {
-        let (wait, lease) = (Millis::from_secs(2), Millis::from_secs(3));
+        let wait = Millis::from_secs(2);
+        let lease = Millis::from_secs(3);
         let plain = ClaimRequest::new(NAME, vec![QUEUE.to_owned()]);
         let claim = &ClaimRequest { max: 8, wait, lease, confirm: self.is_deep, ..plain };
         loop {
@@ -118,13 +119,17 @@ impl Receiver {
     }
 
     fn work(&mut self, claimed: &ClaimedAttempt, accepted_at: Instant) -> Option<RunReport> {
-        let (id, run, token, input) = (claimed.occurrence, claimed.run, claimed.token, claimed.payload.as_ref()?);
+        let id = claimed.occurrence;
+        let run = claimed.run;
+        let token = claimed.token;
+        let input = claimed.payload.as_ref()?;
         let Work { order, mut pieces, needs_approval, ignores_id } = serde_json::from_str(input.as_str()).ok()?;
         if let Some(part) = claimed.part {
             pieces = vec![pieces.swap_remove(part.index as usize)];
         }
         if let Some(first) = self.inputs.insert(id, input.clone()).filter(|first| first != input) {
-            let (first, second) = (first.as_str().to_owned(), input.as_str().to_owned());
+            let first = first.as_str().to_owned();
+            let second = input.as_str().to_owned();
             self.recorder.record(Event::Order(OrderEvent::InputChanged { run, first, second }));
         }
         let is_undo = claimed.workflow.as_ref().is_some_and(|step| step.undo);

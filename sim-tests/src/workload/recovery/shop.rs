@@ -32,8 +32,10 @@ const LOST_ANSWERS: f64 = 0.3;
 
 /// The receiver of the recovery workload does the calls.
 pub fn definitions(clients: u64, world: &World) -> Vec<(&'static str, TaskSpec)> {
-    let (timeout, deadline) = (Millis(4000 + world.commits(2).0), Millis(20_000 + world.commits(20).0));
-    let (retry, limit) = (json!({"max_attempts": 2, "initial": "50ms"}), json!({"key": "shop", "limit": clients}));
+    let timeout = Millis(4000 + world.commits(2).0);
+    let deadline = Millis(20_000 + world.commits(20).0);
+    let retry = json!({"max_attempts": 2, "initial": "50ms"});
+    let limit = json!({"key": "shop", "limit": clients});
     let retention = json!({"runs": 1, "age": "0s"});
     let specs = [
         (
@@ -114,7 +116,8 @@ impl Shop {
     }
 
     async fn fulfil(self, job: Job) -> Result<(), JobError> {
-        let (sale, steps): (Sale, _) = (job.payload()?, job.steps());
+        let sale: Sale = job.payload()?;
+        let steps = job.steps();
         let order = sale.order;
         let work = |piece: &str| json!({"order": order, "pieces": [piece]});
         self.book(&job, "charge", sale).await?;
@@ -168,7 +171,9 @@ impl Provider {
         let is_forgotten = self.stored.get(key).is_some_and(|token| *token < job.token());
         if (is_answered || self.rng.random_bool(0.5)) && (self.made.insert(key.to_owned()) || is_forgotten) {
             self.books.lock().made.insert((sale.order, step.to_owned()));
-            let (order, pieces, run) = (sale.order, vec![sale.charge()], job.run());
+            let order = sale.order;
+            let pieces = vec![sale.charge()];
+            let run = job.run();
             let applied = OrderEvent::Applied { order, pieces, is_undo, run, needs_approval: false };
             self.recorder.record(Event::Order(applied));
         }

@@ -102,7 +102,9 @@ async fn release_foreign_runs(nodes: &mut Nodes) {
         let running = RunQuery { state: Some(RunState::Running), limit: Some(1), ..RunQuery::default() };
         let list = |client: Client| async move { client.list_runs(task, &running).await };
         let Some(run) = nodes.call_once(list).await.ok().and_then(|mut page| page.items.pop()) else { continue };
-        let (run, token, result) = (run.id, run.fencing_token, WorkResult::Release);
+        let token = run.fencing_token;
+        let run = run.id;
+        let result = WorkResult::Release;
         let runs = vec![RunReport::new(run, token, result)];
         let request = CompleteRequest { worker: "meddler".into(), runs };
         let _ = nodes.call_once(|client| async move { client.complete(&request).await }).await;

@@ -19,7 +19,8 @@ const POSITION_AHEAD_ERROR: &str = "the log ends at";
 /// Polls until the workload is over and no events remain.
 pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: Recorder) {
     let mut query = EventQuery::default();
-    let (mut is_subscribed, mut last_response) = (false, tokio::time::Instant::now());
+    let mut is_subscribed = false;
+    let mut last_response = tokio::time::Instant::now();
     loop {
         let request = query.clone();
         let is_over = window.is_over();
@@ -34,7 +35,8 @@ pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: R
                     recorder.record(Event::Work(WorkEvent::Subscribed));
                 }
                 for event in &page.items {
-                    let (index, number) = (event.id.index, event.id.number);
+                    let index = event.id.index;
+                    let number = event.id.number;
                     recorder.record(Event::Work(WorkEvent::EventReceived {
                         index,
                         number,
@@ -56,7 +58,8 @@ pub(super) async fn run(mut nodes: Nodes, window: Arc<ActiveWindow>, recorder: R
                 let is_ahead = error.problem().is_some_and(|problem| problem.detail.contains(POSITION_AHEAD_ERROR));
                 recorder.record(Event::Work(if is_ahead { WorkEvent::PositionAhead } else { WorkEvent::EventsMissed }));
                 // Subscribe again from the current position.
-                (is_subscribed, query.after) = (false, None);
+                is_subscribed = false;
+                query.after = None;
             }
             // The namespace may not exist yet, or no longer.
             Err(error) if error.kind() == ErrorKind::Refused && !is_transient(&error) && is_over => return,

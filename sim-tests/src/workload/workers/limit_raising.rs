@@ -92,9 +92,11 @@ impl LimitRaiser {
         self.trials_started += 1;
         let name = format!("gate-{}", self.trials_started);
         let (limited, changes) = versions(&name, &mut self.rng);
-        let (task, limited) = (name.as_str(), &limited);
+        let task = name.as_str();
+        let limited = &limited;
         nodes.call_once(|client| async move { client.put_task(task, limited, Condition::Absent).await }).await?;
-        let (request, mut runs) = (&JobRequest::new(Some(Json::from_value(&"north".into()))), 0);
+        let request = &JobRequest::new(Some(Json::from_value(&"north".into())));
+        let mut runs = 0;
         for _ in 0..RUNS_PER_TRIAL {
             let triggered = nodes
                 .call_once(|client| async move { client.submit_job(task, request, &SubmitOptions::default()).await })
@@ -137,9 +139,11 @@ impl Trial {
         nodes: &mut Nodes,
         recorder: &Recorder,
     ) -> Result<u64, Error> {
-        let (name, sent_at) = (self.name.as_str(), recorder.now());
+        let name = self.name.as_str();
+        let sent_at = recorder.now();
         let queue = nodes.call_once(|client| async move { client.get_queue(name).await }).await?;
-        let (runs, admitted) = (self.runs, queue.waiting + queue.leased);
+        let runs = self.runs;
+        let admitted = queue.waiting + queue.leased;
         recorder.record(Event::Work(WorkEvent::AdmittedCount {
             task: name.to_owned(),
             runs,
@@ -152,14 +156,19 @@ impl Trial {
 
     async fn apply_next_update(&mut self, nodes: &mut Nodes, recorder: &Recorder) -> Result<(), Error> {
         let Some(next) = self.changes.pop() else { return Ok(()) };
-        let (task, spec, is_final) = (self.name.as_str(), &next, self.changes.is_empty());
+        let task = self.name.as_str();
+        let spec = &next;
+        let is_final = self.changes.is_empty();
         // An unanswered put may apply at any time. The condition stops it from lowering raised limits or re-creating
         // the deleted task.
         let condition = if is_final { Condition::Present } else { Condition::Version(1) };
         let put = nodes.call_once(|client| async move { client.put_task(task, spec, condition).await }).await;
         match put {
             Ok(_) if is_final => self.stage = Stage::Raised(recorder.now()),
-            Err(_) if is_final => (self.stage, self.changes) = (Stage::Raising, vec![next]),
+            Err(_) if is_final => {
+                self.stage = Stage::Raising;
+                self.changes = vec![next];
+            }
             _ => {}
         }
         put.map(drop)
@@ -167,7 +176,8 @@ impl Trial {
 
     /// Deletes the task. Fails only if the task may still exist.
     async fn delete_task(&self, nodes: &mut Nodes) -> Result<(), Error> {
-        let (task, options) = (self.name.as_str(), DeleteTask { runs: RunsOnDelete::Cancel, version: None });
+        let task = self.name.as_str();
+        let options = DeleteTask { runs: RunsOnDelete::Cancel, version: None };
         match nodes.call_once(|client| async move { client.delete_task(task, options).await }).await {
             Err(error) if is_transient(&error) => Err(error),
             _ => Ok(()),
@@ -185,9 +195,10 @@ fn versions(name: &str, rng: &mut SmallRng) -> (TaskSpec, Vec<TaskSpec>) {
         target: Target::Queue(QueueTarget { labels: labels.clone(), ..QueueTarget::new(name) }),
         ..queue_task(Vec::new(), name, None)
     };
-    let (low_limit, low_rate) = (Some(1), Some(LOW_RATE));
-    let (high_limit, high_rate) =
-        (rng.random_bool(0.5).then_some(RUNS_PER_TRIAL), rng.random_bool(0.5).then_some(HIGH_RATE));
+    let low_limit = Some(1);
+    let low_rate = Some(LOW_RATE);
+    let high_limit = rng.random_bool(0.5).then_some(RUNS_PER_TRIAL);
+    let high_rate = rng.random_bool(0.5).then_some(HIGH_RATE);
     match rng.random_range(0..5) {
         0 => (with(low_limit, None), vec![with(high_limit, None)]),
         1 => (with(None, low_rate), vec![with(None, high_rate)]),

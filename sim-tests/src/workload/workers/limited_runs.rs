@@ -257,7 +257,8 @@ fn zone_labels(zone_name: &str) -> Labels {
 /// also has a deadline.
 fn zone_task() -> TaskSpec {
     let target = HandlerTarget { labels: zone_labels(EAST), ..HandlerTarget::new(HANDLER_TASK) };
-    let (start_by, deadline) = (Some(Millis::from_secs(5)), Some(Millis::from_secs(30)));
+    let start_by = Some(Millis::from_secs(5));
+    let deadline = Some(Millis::from_secs(30));
     TaskSpec { start_by, deadline, ..node_task(Target::Handler(target)) }
 }
 
@@ -316,7 +317,8 @@ pub(super) async fn create_failing_one_shot(
     window: &ActiveWindow,
     rng: &mut SmallRng,
 ) -> Option<TaskId> {
-    let (should_create, key) = (rng.random_bool(0.3), format!("{:016x}", rng.random::<u64>()));
+    let should_create = rng.random_bool(0.3);
+    let key = format!("{:016x}", rng.random::<u64>());
     let spec = TaskSpec {
         retry: Retry { max_attempts: 1, ..Retry::default() },
         // The occurrence must fire despite any clock fault.
@@ -326,7 +328,8 @@ pub(super) async fn create_failing_one_shot(
     };
     let task = NamedTask { name: None, state: None, decided_until: None, spec };
     let create = |client: Client| {
-        let (task, key) = (task.clone(), key.clone());
+        let task = task.clone();
+        let key = key.clone();
         async move { client.create_task(&task, Some(&key)).await }
     };
     if should_create {
@@ -338,7 +341,8 @@ pub(super) async fn create_failing_one_shot(
 
 /// Records how the webhooks ended and which are dead letters. None of them may be replayed or purged before this.
 pub(super) async fn record_webhooks(nodes: &mut Nodes, one_shots: &[TaskId], recorder: &Recorder) -> Result<(), Error> {
-    let (blocked, mut failed) = (super::runs_of(nodes, BLOCKED_WEBHOOK_TASK).await?, Vec::new());
+    let blocked = super::runs_of(nodes, BLOCKED_WEBHOOK_TASK).await?;
+    let mut failed = Vec::new();
     for task in one_shots {
         match super::runs_of(nodes, &task.to_string()).await {
             // The task has no finished run yet.
@@ -347,7 +351,8 @@ pub(super) async fn record_webhooks(nodes: &mut Nodes, one_shots: &[TaskId], rec
             _ => failed.push(*task),
         }
     }
-    let (mut dead, mut token) = (Vec::new(), None::<String>);
+    let mut dead = Vec::new();
+    let mut token = None::<String>;
     loop {
         let list = |client: Client| {
             let token = token.clone();
@@ -435,7 +440,8 @@ pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder
     let Some(parts) = parent.parts else { return Ok(()) };
     let label = Some(("campanile/part-of".to_owned(), parent.id.to_string()));
     let mut query = TaskQuery { label, ..TaskQuery::default() };
-    let (mut child_states, mut assigned) = (Vec::new(), Vec::new());
+    let mut child_states = Vec::new();
+    let mut assigned = Vec::new();
     loop {
         let page = list_tasks(nodes, &query).await?;
         for task in page.items {
@@ -461,7 +467,9 @@ pub(super) async fn record_fan_out(nodes: &mut Nodes, parent: &RunView, recorder
             break;
         }
     }
-    let (run, state, by_nodes) = (parent.id, parent.state, parent.task.as_deref() == Some(NODE_BROADCAST_TASK));
+    let run = parent.id;
+    let state = parent.state;
+    let by_nodes = parent.task.as_deref() == Some(NODE_BROADCAST_TASK);
     let by_zone = (parent.task.as_deref() == Some(ZONE_BROADCAST_TASK)).then(|| WEST.to_owned());
     recorder.record(Event::Work(WorkEvent::FanOut(FanOutResult {
         run,
@@ -484,11 +492,13 @@ async fn trigger(
     rng: &mut SmallRng,
     recorder: &Recorder,
 ) -> Option<RunId> {
-    let (key, request) = (format!("{:016x}", rng.random::<u64>()), JobRequest::new(payload));
+    let key = format!("{:016x}", rng.random::<u64>());
+    let request = JobRequest::new(payload);
     // Successors, callbacks and child runs of a traced run must keep its trace.
     let trace = &rng.random_bool(0.5).then(|| format!("00-{key}{key}-{key}-01"));
     let run = super::retry_while_producing(nodes, window, |client| {
-        let (key, request) = (key.clone(), request.clone());
+        let key = key.clone();
+        let request = request.clone();
         async move {
             let client = if let Some(trace) = trace { client.with_trace(trace)? } else { client };
             client.submit_job(task, &request, &SubmitOptions::with_key(key)).await

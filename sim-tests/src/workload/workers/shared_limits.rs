@@ -30,7 +30,8 @@ pub(super) fn shared_limit_tasks(limit: u32) -> [(&'static str, TaskSpec); 3] {
 
 /// Adds a short `start_by`, a successor on failure, and a callback to an address that never responds.
 fn with_start_by(spec: TaskSpec) -> TaskSpec {
-    let (start_by, on_failure) = (Some(Millis(1500)), Some(SUCCESSOR_TASK.to_owned()));
+    let start_by = Some(Millis(1500));
+    let on_failure = Some(SUCCESSOR_TASK.to_owned());
     TaskSpec { start_by, on_failure, callback: Some(unreachable_target()), ..spec }
 }
 

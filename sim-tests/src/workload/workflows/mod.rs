@@ -49,7 +49,8 @@ pub async fn run(
         rejected: BTreeSet::new(),
     };
     if let Err(error) = driver.run(scripts, rng, &stop).await {
-        let (what, error) = ("the result of the workflow workload".to_owned(), error.to_string());
+        let what = "the result of the workflow workload".to_owned();
+        let error = error.to_string();
         recorder.record(Event::ObservationFailed { node: NodeId(0), what, error });
     }
 }
@@ -124,7 +125,8 @@ impl Driver {
         sleep_until(start + at.to_std()).await;
         let request = &JobRequest::new(script.payload.clone());
         let trigger = |client: Client| async move { client.submit_job(name, request, &SubmitOptions::default()).await };
-        let (run, triggered) = (self.nodes.call_with_retry(trigger).await?.run, Instant::now());
+        let run = self.nodes.call_with_retry(trigger).await?.run;
+        let triggered = Instant::now();
         for timed in &script.actions {
             sleep_until(triggered + timed.after.to_std()).await;
             self.act(name, script, run, &timed.action).await?;
@@ -237,7 +239,8 @@ impl Driver {
 }
 
 async fn list_runs(client: Client, task: &str) -> Result<Vec<RunView>, Error> {
-    let (mut query, mut runs) = (RunQuery::default(), Vec::new());
+    let mut query = RunQuery::default();
+    let mut runs = Vec::new();
     loop {
         let page = client.list_runs(task, &query).await?;
         runs.extend(page.items);
@@ -248,7 +251,8 @@ async fn list_runs(client: Client, task: &str) -> Result<Vec<RunView>, Error> {
 
 /// Reads a run, and its steps followed by their items.
 async fn read_run(client: Client, run: RunId) -> Result<(RunView, Vec<StepView>), Error> {
-    let (view, mut steps) = (client.get_run(run).await?, client.all_steps(run, None).await?);
+    let view = client.get_run(run).await?;
+    let mut steps = client.all_steps(run, None).await?;
     let with_items: Vec<_> = steps.iter().filter(|step| step.items.is_some()).map(|step| step.step.clone()).collect();
     for step in with_items {
         steps.extend(client.all_steps(run, Some(&step)).await?);

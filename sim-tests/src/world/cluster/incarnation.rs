@@ -133,9 +133,11 @@ async fn poll(
     fast_forward: Option<FastForward>,
 ) {
     let node = replica.node_id();
-    let (mut last_state, mut last_members) = (None, None);
+    let mut last_state = None;
+    let mut last_members = None;
     let mut last_led_term = 0;
-    let (mut digested, mut digest_at) = (0, MIN_POLLS_PER_DIGEST);
+    let mut digested = 0;
+    let mut digest_at = MIN_POLLS_PER_DIGEST;
     let mut observe = |round: u32| {
         livelock::report_time(recorder.now());
         let status = replica.status();

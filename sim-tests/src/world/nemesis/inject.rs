@@ -204,7 +204,8 @@ impl Nemesis {
                 let to = self.cluster.running().into_iter().find(|node| Some(*node) != leader);
                 let (Some(leader), Some(to)) = (leader, to) else { return Err(NO_TARGET) };
                 active.nodes.push(to);
-                let (operators, endpoint) = (self.operators.clone(), (leader, api_address(leader)));
+                let operators = self.operators.clone();
+                let endpoint = (leader, api_address(leader));
                 self.operator.spawn(async move { operators.transfer_leader(endpoint, to).await });
             }
             Fault::ClockFreeze { node } => {

@@ -61,7 +61,8 @@ impl Apply<'_> {
             }
             None => {
                 self.check_count::<AlertRule>(namespace, Stored::Created, limits::ALERT_RULES)?;
-                let (first, created_at) = (self.next_log_position().0, self.time);
+                let first = self.next_log_position().0;
+                let created_at = self.time;
                 let sending = AlertSending::default();
                 let rule =
                     AlertRule { spec, created_at, silenced_until: None, firing: 0, unsent: first..first, sending };
@@ -120,7 +121,8 @@ impl Apply<'_> {
         name: &str,
         findings: &[AlertFinding],
     ) -> ApplyResult<u32> {
-        let (mut rule, mut changed) = (self.existing_rule(namespace, name)?, 0);
+        let mut rule = self.existing_rule(namespace, name)?;
+        let mut changed = 0;
         let may_announce = !rule.is_silenced(self.time);
         for (subject, summary) in findings {
             let key = schema::name_in_rule(name, subject);

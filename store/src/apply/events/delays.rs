@@ -154,13 +154,16 @@ impl Apply<'_> {
     /// Fires matches that are due, and that no unmatched event can still cancel. Stops at a match with `unless` that was
     /// due after `held_after`. Returns their number.
     pub(super) fn fire_delayed(&mut self, namespace: &str, held_after: Timestamp) -> ApplyResult<u32> {
-        let (key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
+        let key = self.inbox_key(namespace);
+        let inbox = self.inbox(namespace);
         let Some(first) = inbox.next_due else { return Ok(0) };
         let until: Timestamp = match inbox.backlog() {
             0 => self.time,
             _ => schema::unmatched_event(&self.read(), key, inbox.cursor.event)?.accepted_at,
         };
-        let (mut from, max_bytes, mut done) = (MatchId::first_at(first), self.overlay.bytes() + STEP_BYTES, 0);
+        let mut from = MatchId::first_at(first);
+        let max_bytes = self.overlay.bytes() + STEP_BYTES;
+        let mut done = 0;
         loop {
             let next = self.delayed_matches(namespace).next::<DelayedMatch>(&self.read(), from)?;
             self.inbox_mut(namespace).next_due = next.as_ref().map(|(id, _)| id.at);
@@ -186,7 +189,8 @@ impl Apply<'_> {
                 }
                 self.save_task(&task);
             }
-            (from, done) = (id, done + 1);
+            from = id;
+            done = done + 1;
         }
     }
 }

@@ -125,7 +125,8 @@ impl Apply<'_> {
     }
 
     fn run_input(&self, task: &TaskState, stored: &StoredEvent) -> ApplyResult<RunInput> {
-        let (event, payload) = (&stored.event, stored.event.data.clone());
+        let event = &stored.event;
+        let payload = stored.event.data.clone();
         // A delayed match also fires a task that has lost its triggers since.
         let may_have_templates = task.events.has_templates || !task.has_triggers();
         let keys =

@@ -69,7 +69,8 @@ impl Apply<'_> {
     /// Has an event's identity kept beyond the window, and returns until when.
     pub(super) fn keep_hook_id(&mut self, namespace: &str, identity: u128) -> Timestamp {
         let window = self.cached.namespaces[namespace].row.quota().window();
-        let (key, until) = (self.inbox_key(namespace), self.time.saturating_add(limits::HOOK_IDS_KEPT.max(window)));
+        let key = self.inbox_key(namespace);
+        let until = self.time.saturating_add(limits::HOOK_IDS_KEPT.max(window));
         schema::set_hook_id(self.overlay, key, (until, identity), true);
         self.inbox_mut(namespace).hook_ids.add(until);
         until
@@ -78,7 +79,8 @@ impl Apply<'_> {
     /// Does one bounded step, and returns whether more ids have expired.
     pub(super) fn remove_expired_hook_ids(&mut self, namespace: &str) -> StoreResult<bool> {
         let Some(first) = self.inbox(namespace).hook_ids.first.filter(|at| *at <= self.time) else { return Ok(false) };
-        let (key, max) = (self.inbox_key(namespace), knob!(EventStep, EVENT_TRIM_STEP));
+        let key = self.inbox_key(namespace);
+        let max = knob!(EventStep, EVENT_TRIM_STEP);
         for (done, (until, identity)) in schema::hook_ids(&self.read(), key, first, max + 1)?.into_iter().enumerate() {
             if until > self.time || done == max {
                 self.inbox_mut(namespace).hook_ids.first = Some(until);

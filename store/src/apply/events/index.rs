@@ -26,14 +26,16 @@ impl Apply<'_> {
         if spec.triggers.is_empty() {
             return Ok(());
         }
-        let (since, TaskSpec { start_at, end_at, .. }) = (self.inbox(&task.namespace).next, spec);
+        let since = self.inbox(&task.namespace).next;
+        let TaskSpec { start_at, end_at, .. } = spec;
         for (pattern, triggers) in by_pattern(spec) {
             let key = IndexKey { pattern: pattern.clone(), candidate: Candidate::Task(task.id), since };
             let row = IndexedTriggers { since, until: None, start_at: *start_at, end_at: *end_at, triggers };
             self.add_index_row(&task.namespace, &key, &IndexRow::Triggers(row))?;
             self.change_pattern_counts(&task.namespace, pattern, |counts| counts.tasks += 1)?;
         }
-        (task.events.since, task.events.has_templates) = (Some(since), templates::has_placeholders(spec));
+        task.events.since = Some(since);
+        task.events.has_templates = templates::has_placeholders(spec);
         self.save_task(task);
         Ok(())
     }
@@ -41,8 +43,10 @@ impl Apply<'_> {
     /// Ends the triggers of a task's current version for the events from now on. The caller writes the task.
     pub fn retire_triggers(&mut self, task: &mut TaskState) -> StoreResult<()> {
         let Some(since) = task.events.since.take() else { return Ok(()) };
-        let (namespace, spec) = (&task.namespace, schema::required_spec(&self.read(), task.id, task.version)?);
-        let (inbox_key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
+        let namespace = &task.namespace;
+        let spec = schema::required_spec(&self.read(), task.id, task.version)?;
+        let inbox_key = self.inbox_key(namespace);
+        let inbox = self.inbox(namespace);
         for pattern in by_pattern(&spec).into_keys() {
             let key = IndexKey { pattern: pattern.clone(), candidate: Candidate::Task(task.id), since };
             self.change_pattern_counts(namespace, pattern, |counts| counts.tasks -= 1)?;
@@ -101,7 +105,8 @@ impl Apply<'_> {
 
     /// Has a row tidied once the events that have arrived so far are matched.
     pub(super) fn tidy_later(&mut self, namespace: &str, key: &IndexKey) {
-        let (inbox_key, until) = (self.inbox_key(namespace), self.inbox(namespace).next);
+        let inbox_key = self.inbox_key(namespace);
+        let until = self.inbox(namespace).next;
         schema::set_retired(self.overlay, inbox_key, until, key, true);
         self.inbox_mut(namespace).retired_from.get_or_insert(until);
     }

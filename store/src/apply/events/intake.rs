@@ -51,8 +51,11 @@ impl Apply<'_> {
         sender: Sender,
     ) -> ApplyResult<Vec<Result<Intake, Rejection>>> {
         self.check_namespace_open(namespace)?;
-        let (key, quota) = (self.inbox_key(namespace), self.cached.namespaces[namespace].row.quota());
-        let (mut results, mut new, mut identities) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let key = self.inbox_key(namespace);
+        let quota = self.cached.namespaces[namespace].row.quota();
+        let mut results = Vec::new();
+        let mut new = Vec::new();
+        let mut identities = BTreeSet::new();
         let mut cache = IndexCache::default();
         for (event, late, delivery) in events {
             if let Some(message) = quota.payload_error(namespace, event.data.as_ref()) {
@@ -101,7 +104,8 @@ impl Apply<'_> {
 
     /// Appends an event to the inbox, and returns its number.
     pub(super) fn store_event(&mut self, namespace: &str, stored: &StoredEvent) -> u64 {
-        let (key, number) = (self.inbox_key(namespace), self.inbox(namespace).next);
+        let key = self.inbox_key(namespace);
+        let number = self.inbox(namespace).next;
         schema::put_event(self.overlay, key, number, stored);
         self.inbox_mut(namespace).next += 1;
         number
@@ -109,10 +113,12 @@ impl Apply<'_> {
 
     /// Rejects `new` events, of which `matching` have tasks, if the namespace has no room for them.
     fn check_room(&self, namespace: &str, new: u64, matching: u64) -> Result<(), ApplyError> {
-        let (inbox, quota) = (self.inbox(namespace), self.cached.namespaces[namespace].row.quota());
+        let inbox = self.inbox(namespace);
+        let quota = self.cached.namespaces[namespace].row.quota();
         let allowed = quota.events.unwrap_or(limits::EVENTS_KEPT);
         if new > 0 && inbox.sent + new > allowed {
-            let (stored, window) = (inbox.sent, quota.window());
+            let stored = inbox.sent;
+            let window = quota.window();
             let message = format!(
                 "namespace {namespace:?} has {stored} events of the last {window} and {new} more were sent, but its \
                  quota is {allowed}"
@@ -135,7 +141,8 @@ impl Apply<'_> {
         if let Some(found) = cache.by_type.get(kind) {
             return Ok(found.clone());
         }
-        let (read, key) = (self.read(), self.inbox_key(namespace));
+        let read = self.read();
+        let key = self.inbox_key(namespace);
         let index = schema::type_index(&read, key, kind)?;
         let is_small = index.counts.rows <= ROWS_AT_INTAKE;
         let candidates = is_small.then(|| schema::candidates(&read, key, &index, None, usize::MAX)).transpose()?;

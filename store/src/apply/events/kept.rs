@@ -112,7 +112,9 @@ impl Apply<'_> {
     /// Fires the oldest matches that wait, as far as there is room. Returns their number.
     pub(super) fn fire_waiting(&mut self, namespace: &str) -> ApplyResult<u32> {
         let Some(first) = self.inbox(namespace).waiting.first else { return Ok(0) };
-        let (mut from, max_bytes, mut done) = (MatchId::first_at(first), self.overlay.bytes() + STEP_BYTES, 0);
+        let mut from = MatchId::first_at(first);
+        let max_bytes = self.overlay.bytes() + STEP_BYTES;
+        let mut done = 0;
         while done < knob!(EventStep, EVENT_STEP)
             && self.overlay.bytes() < max_bytes
             && self.has_room_for_run(namespace)
@@ -130,7 +132,8 @@ impl Apply<'_> {
                 }
                 self.save_task(&task);
             }
-            (from, done) = (id, done + 1);
+            from = id;
+            done = done + 1;
         }
         Ok(done as u32)
     }
@@ -138,7 +141,9 @@ impl Apply<'_> {
     /// Does one bounded step, and returns whether more unfired matches have expired.
     pub(super) fn remove_expired_matches(&mut self, namespace: &str) -> StoreResult<bool> {
         let Some(first) = self.inbox(namespace).unfired.first.filter(|at| *at <= self.time) else { return Ok(false) };
-        let (mut from, mut bytes, mut done) = (MatchId::first_at(first), 0, 0);
+        let mut from = MatchId::first_at(first);
+        let mut bytes = 0;
+        let mut done = 0;
         loop {
             let next = Matches(self.inbox_key(namespace), Unfired).next::<KeptMatch>(&self.read(), from)?;
             let Some((id, kept)) = next else { return Ok(false) };
@@ -152,7 +157,9 @@ impl Apply<'_> {
                 self.save_task(&task);
                 self.inbox_mut(namespace).dropped += 1;
             }
-            (from, bytes, done) = (id, bytes + kept.event.event.bytes(), done + 1);
+            from = id;
+            bytes = bytes + kept.event.event.bytes();
+            done = done + 1;
         }
     }
 
@@ -165,7 +172,8 @@ impl Apply<'_> {
 
     /// Does one bounded step of that, and returns whether more is left.
     pub(super) fn remove_orphans(&mut self, namespace: &str) -> StoreResult<bool> {
-        let (mut bytes, mut next) = (0, self.inbox(namespace).orphans_from);
+        let mut bytes = 0;
+        let mut next = self.inbox(namespace).orphans_from;
         for _ in 0..knob!(EventStep, EVENT_STEP) {
             let Some((state, from)) = next.filter(|_| bytes < STEP_BYTES) else { break };
             let found = Matches(self.inbox_key(namespace), state).scan(&self.read(), from).next().transpose()?;
@@ -174,7 +182,8 @@ impl Apply<'_> {
                 next = later.map(|state| (state, MatchId::first_at(Timestamp::MIN)));
                 continue;
             };
-            (next, bytes) = (Some((state, id.successor())), bytes + row.len());
+            next = Some((state, id.successor()));
+            bytes = bytes + row.len();
             match self.undeleted_task(id.task)? {
                 Some(_) => {}
                 None if state == Delayed => {
@@ -202,8 +211,10 @@ impl Apply<'_> {
         state: MatchState,
         ids: &[MatchId],
     ) -> ApplyResult {
-        let (mut task, mut done) = (self.task_of_matches(namespace, task)?, 0);
-        let (matches, task_id) = (Matches(self.inbox_key(namespace), state), task.id);
+        let mut task = self.task_of_matches(namespace, task)?;
+        let mut done = 0;
+        let matches = Matches(self.inbox_key(namespace), state);
+        let task_id = task.id;
         for id in ids.iter().copied().filter(|id| id.task == task_id) {
             let event = if state == Delayed {
                 let Some(DelayedMatch { event, delay }) = matches.get(&self.read(), id)? else { continue };
@@ -243,7 +254,8 @@ impl Apply<'_> {
         (task, version): (&str, u32),
         matches: &[(MatchId, Match)],
     ) -> ApplyResult {
-        let (mut task, mut done) = (self.task_of_matches(namespace, task)?, 0);
+        let mut task = self.task_of_matches(namespace, task)?;
+        let mut done = 0;
         if task.status == TaskStatus::Paused || task.version != version {
             return reject(Code::InvalidField, "the task was paused or changed during the replay; replay again");
         }
@@ -277,7 +289,8 @@ impl Apply<'_> {
                 self.remove_kept(namespace, (Unfired, *id), &kept)?;
             }
             sometimes!(MatchReplayed);
-            (task.details.matches.unfired, done) = (task.details.matches.unfired - 1, done + 1);
+            task.details.matches.unfired = task.details.matches.unfired - 1;
+            done = done + 1;
         }
         self.save_task(&task);
         Ok(Reply::Lines { done })

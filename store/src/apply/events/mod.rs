@@ -105,8 +105,10 @@ impl Apply<'_> {
         events: &[EventMatches],
     ) -> ApplyResult<u32> {
         let (mut cursor, revision) = expected;
-        let (key, max_bytes) = (self.inbox_key(namespace), self.overlay.bytes() + STEP_BYTES);
-        let (mut wakes_left, mut done) = (knob!(EventStep, EVENT_STEP), 0);
+        let key = self.inbox_key(namespace);
+        let max_bytes = self.overlay.bytes() + STEP_BYTES;
+        let mut wakes_left = knob!(EventStep, EVENT_STEP);
+        let mut done = 0;
         for EventMatches { matches, stopped_at } in events {
             let inbox = self.inbox(namespace);
             if (inbox.cursor, inbox.revision) != (cursor, revision) || inbox.backlog() == 0 {

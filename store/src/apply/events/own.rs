@@ -29,7 +29,8 @@ impl Apply<'_> {
         }
         let task = &task.display_name();
         let data = if run.state == RunState::Missed {
-            let (scheduled_at, reason) = (run.scheduled_at, Reason::NotStarted);
+            let scheduled_at = run.scheduled_at;
+            let reason = Reason::NotStarted;
             OwnEventData::Missed { task, reason, scheduled_at, last: scheduled_at, count: 1 }
         } else {
             let output =

@@ -34,14 +34,17 @@ impl Apply<'_> {
             }
             Ok(position) => {
                 self.record_messages(namespace, &mut row, read)?;
-                (row.position, row.error, row.revision) = (Some(position.clone()), None, self.next_log_position());
+                row.position = Some(position.clone());
+                row.error = None;
+                row.revision = self.next_log_position();
                 let details = &mut *row.details;
                 (details.old_topics, details.seeks) = Default::default();
-                (details.caught_up_in, details.warning) = (read.caught_up_in, read.warning.clone());
+                details.caught_up_in = read.caught_up_in;
+                details.warning = read.warning.clone();
                 details.client_id = details.client_id.take().or_else(|| read.client_id.clone());
                 for gap in &read.gaps {
-                    (details.gap_count, details.lost) =
-                        (details.gap_count + 1, details.lost + gap.messages.unwrap_or(0));
+                    details.gap_count = details.gap_count + 1;
+                    details.lost = details.lost + gap.messages.unwrap_or(0);
                     push_bounded(&mut details.gaps, gap.clone(), limits::REJECTS_KEPT);
                 }
             }
@@ -53,8 +56,9 @@ impl Apply<'_> {
     fn record_messages(&mut self, namespace: &str, row: &mut SourceRow, read: &SourceRead) -> ApplyResult<()> {
         let records_progress = self.level().has(Rule::SourceProgress);
         let is_late = read.caught_up_in.is_none() || read.caught_up_in != row.details.caught_up_in;
-        let (source, now, sent_at) =
-            (Some(row.id), self.time, read.sent_at.iter().copied().chain(std::iter::repeat(None)));
+        let source = Some(row.id);
+        let now = self.time;
+        let sent_at = read.sent_at.iter().copied().chain(std::iter::repeat(None));
         let late =
             |at| (records_progress && is_late).then(|| Late { source, sent: sent_between(at, read.behind_since, now) });
         let events = read
@@ -114,7 +118,8 @@ impl Apply<'_> {
     ) -> StoreResult<()> {
         let counts = &mut row.details.kept;
         let kept = KeptMessage { number: counts.next, rejection, message };
-        (counts.count, counts.next) = (counts.count + 1, counts.next + 1);
+        counts.count = counts.count + 1;
+        counts.next = counts.next + 1;
         counts.bytes += kept.message.bytes() as u64;
         let row_name = schema::numbered_name(name.1, kept.number);
         schema::set_named_row(self.overlay, self.partition, (name.0, &row_name), Some(&kept));
@@ -132,7 +137,8 @@ impl Apply<'_> {
         schema::set_named_row::<KeptMessage>(self.overlay, self.partition, (namespace, &name), None);
         row.rejects.retain(|listed| *listed != kept.rejection);
         let counts = &mut row.details.kept;
-        (counts.count, counts.bytes) = (counts.count - 1, counts.bytes - kept.message.bytes() as u64);
+        counts.count = counts.count - 1;
+        counts.bytes = counts.bytes - kept.message.bytes() as u64;
         counts.first = if counts.count == 0 { counts.next } else { counts.first };
     }
 
@@ -143,7 +149,8 @@ impl Apply<'_> {
         source: &str,
         messages: &[(u64, Option<CloudEvent>)],
     ) -> ApplyResult {
-        let (mut row, mut found) = (self.existing_source(namespace, source)?, Vec::new());
+        let mut row = self.existing_source(namespace, source)?;
+        let mut found = Vec::new();
         for (number, event) in messages {
             let kept = self.named_row::<KeptMessage>(namespace, &schema::numbered_name(source, *number))?;
             found.extend(kept.map(|kept| (kept, event)));
@@ -156,7 +163,8 @@ impl Apply<'_> {
         let events = found.iter().filter_map(|(kept, event)| {
             Some((event.as_ref()?, Some(late(kept)), delivery_of(&row, kept.message.sent_at)))
         });
-        let (mut results, mut done) = (self.accept_events(namespace, events, Sender::Source)?.into_iter(), 0);
+        let mut results = self.accept_events(namespace, events, Sender::Source)?.into_iter();
+        let mut done = 0;
         for (kept, event) in &found {
             match event.as_ref().and_then(|_| results.next()) {
                 Some(Err(_)) => continue,
@@ -167,7 +175,8 @@ impl Apply<'_> {
                 None => {}
             }
             self.remove_message((namespace, source), &mut row, kept);
-            (row.details.streak, done) = (RejectStreak::default(), done + 1);
+            row.details.streak = RejectStreak::default();
+            done = done + 1;
         }
         schema::set_named_row(self.overlay, self.partition, (namespace, source), Some(&row));
         Ok(Reply::Lines { done })
@@ -183,7 +192,8 @@ fn delivery_of(source: &SourceRow, stored_at: Option<Timestamp>) -> Option<u128>
 
 /// Counts a rejected message as one that was read again.
 fn count_replay(row: &mut SourceRow) {
-    (row.rejected, row.details.kept.replayed) = (row.rejected.saturating_sub(1), row.details.kept.replayed + 1);
+    row.rejected = row.rejected.saturating_sub(1);
+    row.details.kept.replayed = row.details.kept.replayed + 1;
 }
 
 /// Returns the earliest and the latest time at which a message was sent.

@@ -114,7 +114,8 @@ impl Apply<'_> {
         }
         if !row.spec.continues_as(&spec, kind) {
             let mut new = SourceRow::new(spec, revision);
-            (new.details.kept, new.rejected) = (row.details.kept, row.details.kept.count);
+            new.details.kept = row.details.kept;
+            new.rejected = row.details.kept.count;
             self.abandon_session(row)?;
             return Ok(new);
         }
@@ -123,7 +124,9 @@ impl Apply<'_> {
         if (&row.spec.topic, &row.spec.stream) != (&spec.topic, &spec.stream) {
             push_bounded(&mut details.old_topics, row.spec.topic, MAX_OLD_TOPICS);
         }
-        (details.streak, details.caught_up_in, details.warning) = (RejectStreak::default(), None, None);
+        details.streak = RejectStreak::default();
+        details.caught_up_in = None;
+        details.warning = None;
         Ok(SourceRow { spec, revision, error: None, ..row })
     }
 
@@ -132,7 +135,8 @@ impl Apply<'_> {
         let has_sessions =
             |broker: &BrokerSpec| broker.kind == BrokerKind::Mqtt && self.level().has(Rule::MqttSessions);
         if let Some(broker) = self.named_row("", &source.spec.broker)?.filter(has_sessions) {
-            let (name, session) = (source.id.0.to_string(), AbandonedSession { since: self.time, broker, source });
+            let name = source.id.0.to_string();
+            let session = AbandonedSession { since: self.time, broker, source };
             schema::set_named_row(self.overlay, self.partition, ("", &name), Some(&session));
         }
         Ok(())
@@ -162,8 +166,10 @@ impl Apply<'_> {
         }
         details.seeks.push(seek);
         details.seek_count += u64::from(self.level().has(Rule::LastingEventIds));
-        (details.streak, details.caught_up_in) = (RejectStreak::default(), None);
-        (row.revision, row.error) = (self.next_log_position(), None);
+        details.streak = RejectStreak::default();
+        details.caught_up_in = None;
+        row.revision = self.next_log_position();
+        row.error = None;
         schema::set_named_row(self.overlay, self.partition, (namespace, name), Some(&row));
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(Stored::Updated))

@@ -18,14 +18,19 @@ impl Apply<'_> {
     }
 
     fn remove_expired_events(&mut self, namespace: &str) -> StoreResult<bool> {
-        let (key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
+        let key = self.inbox_key(namespace);
+        let inbox = self.inbox(namespace);
         let window = self.cached.namespaces[namespace].row.quota().window();
-        let (mut expired, mut bytes, mut kept_from, mut has_more) = (Vec::new(), 0, inbox.cursor.event, false);
+        let mut expired = Vec::new();
+        let mut bytes = 0;
+        let mut kept_from = inbox.cursor.event;
+        let mut has_more = false;
         for row in schema::events(&self.read(), key, inbox.kept_from..inbox.cursor.event, false) {
             let (number, stored) = row?;
             let is_expired = stored.accepted_at.saturating_add(window) <= self.time;
             if !is_expired || expired.len() >= knob!(EventStep, EVENT_TRIM_STEP) || bytes >= STEP_BYTES {
-                (kept_from, has_more) = (number, is_expired);
+                kept_from = number;
+                has_more = is_expired;
                 break;
             }
             bytes += stored.event.bytes();
@@ -49,7 +54,8 @@ impl Apply<'_> {
     }
 
     pub(super) fn tidy_index(&mut self, namespace: &str) -> StoreResult<bool> {
-        let (inbox_key, inbox) = (self.inbox_key(namespace), self.inbox(namespace));
+        let inbox_key = self.inbox_key(namespace);
+        let inbox = self.inbox(namespace);
         let Some(from) = inbox.retired_from else { return Ok(false) };
         let mut rows_left = knob!(EventStep, EVENT_STEP);
         for (until, key) in schema::retired(&self.read(), inbox_key, from, rows_left + 1)? {

@@ -98,7 +98,8 @@ impl Apply<'_> {
             return invalid("is not in the function's `durable.calls`");
         }
         self.check_namespace_open(&name.namespace)?;
-        let (task, above) = (self.existing_task(&name)?, Chains(&self.read()).with_ancestors(run.clone())?);
+        let task = self.existing_task(&name)?;
+        let above = Chains(&self.read()).with_ancestors(run.clone())?;
         self.check_may_trigger((run.task, schema::required_task(&self.read(), run.task)?.version), &task)?;
         if above.len() > limits::WORKFLOW_DEPTH {
             reject(Code::LimitExceeded, format!("calls may be at most {} levels deep", limits::WORKFLOW_DEPTH))

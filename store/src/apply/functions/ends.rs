@@ -146,7 +146,8 @@ impl Apply<'_> {
         let Some(mut journal) = Chains(&self.read()).stored_journal(run)? else { return Ok(false) };
         if journal.runs == 1 && journal.open.is_empty() {
             self.expire_with_steps(run, task)?;
-            (journal.run, journal.cleanup) = (run.id, Some((JournalCleanup::Remove { task_expires }, self.time)));
+            journal.run = run.id;
+            journal.cleanup = Some((JournalCleanup::Remove { task_expires }, self.time));
             schema::put_journal(self.overlay, &journal);
             self.notify(journal.id, Notice::JournalDue);
         }

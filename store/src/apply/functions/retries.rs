@@ -32,7 +32,8 @@ impl Apply<'_> {
         input: &mut RunInput,
         is_forced: bool,
     ) -> ApplyResult<()> {
-        let (id, journal) = (earlier.id, self.journal_of(earlier)?);
+        let id = earlier.id;
+        let journal = self.journal_of(earlier)?;
         input.details.resend(&WorkRecord::default());
         if journal.as_ref().is_some_and(|journal| (journal.run == id || !is_forced) && !journal.open.is_empty()) {
             return reject(Code::RunLive, format!("the steps of run {id} are still being cancelled"));
@@ -111,7 +112,8 @@ impl Apply<'_> {
         name: &str,
         request: &SettleRequest,
     ) -> ApplyResult<()> {
-        let (id, mut journal) = (run.id, self.open_journal(&mut run, namespace)?);
+        let id = run.id;
+        let mut journal = self.open_journal(&mut run, namespace)?;
         let invalid = |problem: &str| reject(Code::InvalidField, format!("step {name:?} of run {id} {problem}"));
         if !journal.open.is_empty() || schema::is_live(&self.read(), journal.run)? {
             return reject(Code::RunLive, format!("the steps of run {} have not ended", journal.run));

@@ -85,7 +85,8 @@ impl Apply<'_> {
             return refuse(signal, "has already received a different signal");
         }
         if run.state.is_finished() || run.is_stopping() {
-            let (id, newest) = (run.id, self.newest_retry(run.id)?.0);
+            let id = run.id;
+            let newest = self.newest_retry(run.id)?.0;
             let hint = if newest != id {
                 format!(", and was retried as run {newest}")
             } else if signal.answer.is_err() && self.level().has(Rule::JournalSignals) {

@@ -33,7 +33,9 @@ impl Apply<'_> {
         check_no_job_in_doubt(&before)?;
         let mut run = before.clone();
         let mut journal = self.open_journal(&mut run, &store.worker.namespace)?;
-        let (mut rows, mut refusal, mut is_changed) = (Vec::new(), None, false);
+        let mut rows = Vec::new();
+        let mut refusal = None;
+        let mut is_changed = false;
         for write in &store.steps {
             let old = schema::find_journal_row(&self.read(), journal.id, &write.name)?;
             let row = match self.next_row(&run, &mut journal, old.as_ref(), write) {
@@ -80,7 +82,8 @@ impl Apply<'_> {
         old: Option<&JournalRow>,
         write: &StepWrite,
     ) -> ApplyResult<JournalRow> {
-        let (kind, now) = (kind_of(&write.change), self.time);
+        let kind = kind_of(&write.change);
+        let now = self.time;
         if old.is_some_and(JournalRow::is_message) {
             return reject(Code::SignalRefused, "other waits listen for a signal of this name");
         }

@@ -85,7 +85,8 @@ fn fail(m: &mut Machine, held: Held, outcome: Outcome) {
 }
 
 fn give_up(m: &mut Machine, held: Held, error: &str) {
-    let (error, retry) = (error.into(), api::RetryAsked::Never);
+    let error = error.into();
+    let retry = api::RetryAsked::Never;
     m.complete("w", held, Completion::Failed { error, retry, prepared: Some(Outcome::Failed) });
 }
 
@@ -224,7 +225,8 @@ fn a_settled_step_ends_the_doubt_and_is_kept() {
     store(&mut m, held, "a", StepChange::Doubt("lost".into())).unwrap();
     fail(&mut m, held, Outcome::TimedOut);
     let mut request = SettleRequest::new(true);
-    (request.step, request.output) = (Some("a".into()), "7".parse().ok());
+    request.step = Some("a".into());
+    request.output = "7".parse().ok();
     assert_eq!(m.get_run(held.0).in_doubt(), 1);
     assert_eq!((act(&mut m, held.0, WorkflowAction::Settle(request)), m.get_run(held.0).in_doubt()), (None, 0));
     retry(&mut m, held.0, None);
@@ -243,7 +245,8 @@ fn a_settlement_skips_no_step_and_can_be_corrected_until_it_is_used() {
         fail(&mut m, held, Outcome::Failed);
         let mut request = SettleRequest::new(true);
         assert_eq!(act(&mut m, held.0, WorkflowAction::Settle(request.clone())), Some(Code::InvalidField));
-        (request.step, request.output) = (Some("a".into()), Some(Json::from_value(&number.into())));
+        request.step = Some("a".into());
+        request.output = Some(Json::from_value(&number.into()));
         assert_eq!(act(&mut m, held.0, WorkflowAction::Settle(request)), expected);
         retry(&mut m, held.0, None);
         held = claim(&mut m).unwrap();
@@ -291,7 +294,8 @@ fn a_full_journal_takes_only_results_and_goes_with_its_last_run_in_steps() {
     assert!(store(&mut m, held, "a", output(1)).is_ok());
     cancel(&mut m, held.0);
     retry(&mut m, held.0, None);
-    let (last, task) = (claim(&mut m).unwrap(), m.get_run(held.0).task);
+    let last = claim(&mut m).unwrap();
+    let task = m.get_run(held.0).task;
     m.delete("f", true);
     m.run(Command::ExpireTask { task, max_lines: 10 });
     let mut entries = 0;
@@ -416,7 +420,8 @@ fn a_step_with_an_undo_is_in_doubt_if_its_function_is_interrupted() {
 fn a_workflow_does_not_begin_a_replaced_function_again_unless_asked_to() {
     for is_removed in [false, true] {
         let (mut m, workflow, held) = start_in_workflow(r#"{"task": "f"}"#);
-        let (task, id) = (m.get_run(held.0).task, m.get_run(held.0).work_id());
+        let task = m.get_run(held.0).task;
+        let id = m.get_run(held.0).work_id();
         store(&mut m, held, "refund", output(1)).unwrap();
         give_up(&mut m, held, "no");
         m.delete("f", true);
@@ -463,8 +468,10 @@ fn a_call_takes_no_result_and_no_payload_of_another_input() {
         let child = park(&mut m, held, "a", first.clone()).child.unwrap();
         cancel(&mut m, held.0);
         if is_forced {
-            let (namespace, what, payload, carried) =
-                ("default".into(), RunSource::Forced(child), "99".parse().ok(), Default::default());
+            let namespace = "default".into();
+            let what = RunSource::Forced(child);
+            let payload = "99".parse().ok();
+            let carried = Default::default();
             m.run(Command::StartRun(Box::new(StartRun {
                 namespace,
                 what,

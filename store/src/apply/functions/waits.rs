@@ -41,10 +41,12 @@ impl Apply<'_> {
             return Ok(answered);
         }
         let row = JournalRow { rejected_before: old.and_then(earlier_rejection), ..row };
-        let (task, kind) = (schema::required_task(&self.read(), run.task)?, OwnEventType::ApprovalWaiting);
+        let task = schema::required_task(&self.read(), run.task)?;
+        let kind = OwnEventType::ApprovalWaiting;
         if self.is_listened_for(&task.namespace, kind)? {
             let payload = Chains(&self.read()).payload(run)?.filter(|payload| payload.len() <= limits::SIGNAL_BYTES);
-            let (of, name) = (run.occurrence(), task.display_name());
+            let of = run.occurrence();
+            let name = task.display_name();
             let cause = WorkCause::Step { of, name: &row.name, part: StepPart::Whole, round: 0, payload: None };
             let data = OwnEventData::Approval(row.clone().approval(name.clone(), payload));
             self.announce(&task.namespace, kind, (&name, Some(run)), Some(cause.id(run.task)), &data);

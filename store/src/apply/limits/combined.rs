@@ -22,7 +22,8 @@ impl Apply<'_> {
     /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and is not
     /// ordered.
     pub(super) fn combined_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        let (concurrency, rate) = (flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?);
+        let concurrency = flow.flow.concurrency.as_ref()?;
+        let rate = flow.flow.rate.as_ref()?;
         let key = || schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key);
         (!concurrency.is_ordered()).then(key)
     }
@@ -128,7 +129,8 @@ impl Apply<'_> {
     /// Returns whether a permit is free and no other run waits for it.
     pub(super) fn is_permit_available(&self, run: &Run) -> StoreResult<bool> {
         let Some(key) = run.flow.as_deref().and_then(|flow| self.permit_wait_queue(flow)) else { return Ok(true) };
-        let (queue, limit) = (schema::wait_queue(&self.read(), &key)?, self.concurrency_limit_of(run)?);
+        let queue = schema::wait_queue(&self.read(), &key)?;
+        let limit = self.concurrency_limit_of(run)?;
         // A run whose limit was removed bypasses the wait queue.
         Ok(limit.is_none() || (queue.waiting == 0 && has_capacity(&queue, limit)))
     }
@@ -159,7 +161,8 @@ impl Apply<'_> {
 
     fn take_permit(&mut self, run: &mut Run) -> StoreResult<()> {
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
-        (flow.gate, flow.is_paced) = (Admission::Through, true);
+        flow.gate = Admission::Through;
+        flow.is_paced = true;
         let Some(key) = self.permit_wait_queue(flow) else { return Ok(()) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         queue.under_way += 1;

@@ -53,7 +53,8 @@ type Heads = BTreeMap<i8, (RunId, Timestamp)>;
 
 /// Rebuilds the cache from the rows of all wait queues.
 pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPriorityHeads> {
-    let (mut heads, mut previous) = (LowerPriorityHeads::new(), Vec::new());
+    let mut heads = LowerPriorityHeads::new();
+    let mut previous = Vec::new();
     schema::visit_first_rows(
         read,
         schema::subspace_prefix(partition, Subspace::WaitQueueEntry),
@@ -83,7 +84,8 @@ impl Apply<'_> {
         if let Some(combined_key) = self.combined_wait_queue(flow).filter(|_| !flow.is_paced) {
             return self.admit_combined(run, &combined_key);
         }
-        let (namespace, concurrency) = (flow.namespace.clone(), flow.flow.concurrency.clone());
+        let namespace = flow.namespace.clone();
+        let concurrency = flow.flow.concurrency.clone();
         if let Some(concurrency) = concurrency.filter(|_| flow.gate != Admission::Through) {
             let key = self.concurrency_queue_key(&namespace, &concurrency.key);
             let mut queue = schema::wait_queue(&self.read(), &key)?;
@@ -113,7 +115,8 @@ impl Apply<'_> {
         if run.blocked_on().is_some() {
             self.leave_combined_queue(run)?;
             if let Some(flow) = run.flow.as_mut() {
-                (flow.gate, flow.is_paced) = (Admission::Outside, false);
+                flow.gate = Admission::Outside;
+                flow.is_paced = false;
             }
             return self.grant_rate_slots_for(run);
         }
@@ -219,8 +222,8 @@ impl Apply<'_> {
         let Some((flow, concurrency)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
             return Ok(false);
         };
-        let (key, position) =
-            (self.concurrency_queue_key(&flow.namespace, &concurrency.key), (flow.flow.priority, run.turn()));
+        let key = self.concurrency_queue_key(&flow.namespace, &concurrency.key);
+        let position = (flow.flow.priority, run.turn());
         if self.concurrency_limit_of(&run)?.is_none() {
             // The runs ahead of it may still have to wait.
             let queue = schema::wait_queue(&self.read(), &key)?;
@@ -297,7 +300,8 @@ impl Apply<'_> {
 
     /// Removes a run from a wait queue, and updates the cached heads. The caller writes the queue's row.
     fn remove_waiting_run(&mut self, key: &[u8], position: WaitPosition, queue: &mut WaitQueue) -> StoreResult<()> {
-        let (row, prefix) = (schema::wait_entry_key(key, position), schema::wait_entry_prefix(key));
+        let row = schema::wait_entry_key(key, position);
+        let prefix = schema::wait_entry_prefix(key);
         self.overlay.delete(schema::NAMES, row.clone());
         queue.waiting -= 1;
         let is_first = queue.first == Some(position);
@@ -329,12 +333,14 @@ impl Apply<'_> {
     fn next_waiting_run(&self, key: &[u8], first: WaitPosition) -> StoreResult<(WaitPosition, Run)> {
         let read = self.read();
         let run = schema::required_live_run(&read, first.1)?;
-        let (mut next, mut earliest) = (first, effective_wait_start(first.0, waiting_since(&run)));
+        let mut next = first;
+        let mut earliest = effective_wait_start(first.0, waiting_since(&run));
         let heads = self.cached.wait_queue_heads.get(&schema::wait_entry_prefix(key));
         for (priority, (id, since)) in heads.into_iter().flatten().rev() {
             let since = effective_wait_start(*priority, *since);
             if since < earliest {
-                (next, earliest) = ((*priority, *id), since);
+                next = (*priority, *id);
+                earliest = since;
             }
         }
         let run = if next == first { run } else { schema::required_live_run(&read, next.1)? };
@@ -385,7 +391,8 @@ impl Apply<'_> {
     /// run.
     pub fn set_priority(&mut self, run: &mut Run, priority: i8) -> StoreResult<()> {
         if let Some(flow) = run.flow.as_deref().filter(|flow| !flow.flow.is_ordered()) {
-            let (gate, position) = (flow.gate, (flow.flow.priority, run.turn()));
+            let gate = flow.gate;
+            let position = (flow.flow.priority, run.turn());
             let combined_key = self.combined_wait_queue(flow).filter(|_| run.blocked_on().is_some());
             let queue_keys = self.current_wait_queue(flow).into_iter().chain(combined_key);
             if let Some(flow) = run.flow.as_mut() {
@@ -412,7 +419,8 @@ impl Apply<'_> {
     /// checked, and always get their keys.
     pub fn check_run_keys(&self, namespace: &str, flow: Option<&RunPolicy>) -> ApplyResult<()> {
         let Some(flow) = flow else { return Ok(()) };
-        let (mut used, limit) = (self.cached.namespaces[namespace].run_keys, knob!(RunKeys, limits::RUN_KEYS));
+        let mut used = self.cached.namespaces[namespace].run_keys;
+        let limit = knob!(RunKeys, limits::RUN_KEYS);
         let dedup = flow.dedup.as_ref().map(|dedup| (TtlKeyKind::Dedup, "dedup", &dedup.key));
         let rate = flow.rate.as_ref().map(|rate| (TtlKeyKind::Rate, "rate_limit", &rate.key));
         for (kind, field, key) in dedup.into_iter().chain(rate) {

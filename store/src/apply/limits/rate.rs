@@ -33,8 +33,8 @@ impl Apply<'_> {
     pub(super) fn admit_by_rate(&mut self, run: &mut Run) -> StoreResult<bool> {
         let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
         let Some(limit) = &flow.flow.rate else { return Ok(true) };
-        let (key, priority) =
-            (schema::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key), flow.flow.priority);
+        let key = schema::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key);
+        let priority = flow.flow.priority;
         let queue = schema::wait_queue(&self.read(), &key)?;
         // A run whose rate limit was removed bypasses the wait queue.
         let bypasses_queue = queue.waiting == 0 || self.rate_limit_of(run)?.is_none();
@@ -186,14 +186,16 @@ impl Apply<'_> {
         consume: bool,
     ) -> StoreResult<Option<Timestamp>> {
         let Some((row_key, rate)) = self.rate_limit_of(run)? else { return Ok(None) };
-        let (now, interval) = (nanos(self.time), rate.interval_nanos());
+        let now = nanos(self.time);
+        let interval = rate.interval_nanos();
         let [burst, coalesce, late] =
             [BURST, COALESCE_WINDOW, LATE_TOLERANCE].map(|span| u128::from(span.0) * NANOS_PER_MILLI);
         let burst_allowance = burst.saturating_sub(interval);
         let last = schema::idempotency(&self.read(), &row_key)?.map_or(0, |last| last.fingerprint);
         // The low 64 bits hold the next free slot, and the high bits the interval at that time, so that the slot can be
         // adjusted to a new rate. Rows of older levels have no interval, and their slot stands.
-        let (free, old_interval) = (last & u128::from(u64::MAX), last >> 64);
+        let free = last & u128::from(u64::MAX);
+        let old_interval = last >> 64;
         let next = if old_interval == 0 { free } else { free - old_interval + interval };
         let allowed_at = next.saturating_sub(burst_allowance);
         if allowed_at > now {
@@ -206,7 +208,8 @@ impl Apply<'_> {
         let slot = next.max(now.saturating_sub(late));
         let free = slot + interval;
         // After its expiry the row would no longer delay any run.
-        let (fingerprint, expires_at) = (free | (interval << 64), instant(free + burst));
+        let fingerprint = free | (interval << 64);
+        let expires_at = instant(free + burst);
         self.put_expiring_key(row_key, &IdempotencyRow::new(fingerprint, expires_at, Reply::Done))?;
         Ok(None)
     }

@@ -114,7 +114,9 @@ fn run_without_a_limit_overtakes_waiting_runs() {
     let mut m = Machine::new();
     m.create("a", limited(1), None);
     m.create("b", limited(1), None);
-    let (first, waiting, free) = (m.trigger("b"), m.trigger("b"), m.trigger("a"));
+    let first = m.trigger("b");
+    let waiting = m.trigger("b");
+    let free = m.trigger("a");
     m.put("a", manual_task(), None);
     assert!(m.ready_attempts().is_empty(), "a blocked run is ahead of it");
     let tokens = [waiting, free].map(|run| m.get_run(run).token);
@@ -132,7 +134,8 @@ fn wait_queue_uses_age_and_changed_limits() {
     let mut m = Machine::new();
     m.create("a", limited(1), None);
     m.create("b", TaskSpec { priority: 1, ..limited(1) }, None);
-    let (first, low) = (m.trigger("a"), m.trigger("a"));
+    let first = m.trigger("a");
+    let low = m.trigger("a");
     m.now = at(6);
     m.trigger("b");
     m.outcome(first, Outcome::Succeeded);
@@ -157,7 +160,8 @@ fn only_one_retry_with_a_dedup_key_is_live_at_a_time() {
         m.now = at(secs);
         let run = m.trigger("a");
         let token = m.claim(claim_of("w", None, 1))[0].token;
-        let (retry, prepared) = (Default::default(), Some(Outcome::Failed));
+        let retry = Default::default();
+        let prepared = Some(Outcome::Failed);
         m.complete("w", (run, token), Completion::Failed { error: "why".into(), retry, prepared });
         run
     });
@@ -224,7 +228,8 @@ fn run_is_not_replaced_by_one_whose_buffer_is_full() {
     m.create("a", with_dedup("k", DedupMode::Replace, TaskSpec { overlap: Overlap::BufferAll, ..manual_task() }), None);
     m.create("b", with_dedup("k", DedupMode::Replace, queue_task()), None);
     let start = |task: &str, key: &str| {
-        let (namespace, what) = ("default".to_owned(), RunSource::Task(task.to_owned()));
+        let namespace = "default".to_owned();
+        let what = RunSource::Task(task.to_owned());
         let carried = RunContext { dedup: Some(key.to_owned()), ..RunContext::default() };
         Command::StartRun(Box::new(StartRun {
             namespace,

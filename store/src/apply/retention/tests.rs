@@ -292,7 +292,8 @@ fn runs_after_a_live_run_are_trimmed_one_by_one() {
 fn missed_run_is_still_counted_after_it_is_trimmed() {
     let mut m = Machine::new();
     let id = m.create("a", TaskSpec { start_by: Some(Millis::from_secs(5)), ..queue_task() }, None);
-    let (missed, done) = (m.trigger("a"), m.trigger("a"));
+    let missed = m.trigger("a");
+    let done = m.trigger("a");
     let token = m.get_run(missed).token;
     m.run(Command::CancelRun { namespace: "default".into(), run: done });
     m.now = at(6);
@@ -322,8 +323,10 @@ fn payload_output_and_dead_letter_are_removed_with_the_run() {
     let failed = Completion::Failed { error: "why".into(), retry: Default::default(), prepared: Some(Outcome::Failed) };
     let output = Some(Json::from_value(&"out".into()));
     let runs = [Completion::Succeeded { output }, failed].map(|result| {
-        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
-        let (payload, carried) = (Some(Json::from_value(&"in".into())), RunContext::default());
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
+        let payload = Some(Json::from_value(&"in".into()));
+        let carried = RunContext::default();
         let start = StartRun { namespace, what, payload, carried, idempotency: None, options: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
         let token = m.claim(claim_of("w", None, 1))[0].token;
@@ -337,7 +340,10 @@ fn payload_output_and_dead_letter_are_removed_with_the_run() {
         })
     };
     assert_eq!(exists(&m), [([true, true], false), ([true, false], true)]);
-    let (namespace, run, payload, idempotency) = ("default".into(), runs[1], None, None);
+    let namespace = "default".into();
+    let run = runs[1];
+    let payload = None;
+    let idempotency = None;
     m.run(Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency })));
     assert!(m.view().replay_of(run).unwrap().is_some());
     m.run(Command::TrimLedger { task: id, before: at(9999), max_lines: 9 });

@@ -234,7 +234,9 @@ mod tests {
         let spec = TaskSpec { start_by: Some(Millis::from_secs(5)), ..with_overlap(Overlap::BufferAll) };
         let id = m.create("a", spec, next(60));
         let runs = [m.trigger("a"), m.trigger("a")];
-        let (run, token, wake_at) = (runs[1], Token::default(), at(5).saturating_add(Millis(1)));
+        let run = runs[1];
+        let token = Token::default();
+        let wake_at = at(5).saturating_add(Millis(1));
         assert!(m.effects.contains(&Effect::RunTimerArmed { run, token, wake_at }), "{:?}", m.effects);
         m.now = wake_at;
         assert!(m.attempt(run, token, AttemptAction::Expire));
@@ -257,11 +259,13 @@ mod tests {
     fn a_retry_waits_for_its_time_or_expires() {
         let mut m = Machine::new();
         m.create("a", manual_task(), None);
-        let (x, y) = (m.trigger("a"), m.trigger("a"));
+        let x = m.trigger("a");
+        let y = m.trigger("a");
         for run in [x, y] {
             m.outcome(run, Outcome::Retry { after: Millis::from_secs(5), timed_out: false });
         }
-        let (x_token, y_token) = (m.get_run(x).token, m.get_run(y).token);
+        let x_token = m.get_run(x).token;
+        let y_token = m.get_run(y).token;
         m.now = at(4);
         assert!(!m.attempt(x, x_token, AttemptAction::Retry));
         m.now = at(5);
@@ -406,8 +410,10 @@ mod tests {
             let [start_by, deadline] = [start_by, deadline].map(|secs| secs.map(Millis::from_secs));
             let concurrency = Some(Concurrency { key: "k".into(), limit: 1 });
             let id = m.create("a", TaskSpec { concurrency, start_by, deadline, ..manual_task() }, None);
-            let (running, waiting) = (m.trigger("a"), m.trigger("a"));
-            let (token, wake_at) = (Token::default(), at(5).saturating_add(Millis(1)));
+            let running = m.trigger("a");
+            let waiting = m.trigger("a");
+            let token = Token::default();
+            let wake_at = at(5).saturating_add(Millis(1));
             assert!(m.effects.contains(&Effect::RunTimerArmed { run: waiting, token, wake_at }), "{:?}", m.effects);
             m.now = wake_at;
             let running_token = m.get_run(running).token;

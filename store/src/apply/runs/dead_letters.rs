@@ -179,7 +179,8 @@ mod tests {
         let dead = [Outcome::Failed, Outcome::TimedOut, Outcome::Gone].map(|outcome| run(failed(outcome)));
         run(Completion::Succeeded { output: None });
         run(failed(Outcome::Retry { after: Millis(1), timed_out: false }));
-        let (cancelled, missed) = (m.trigger("a"), m.trigger("b"));
+        let cancelled = m.trigger("a");
+        let missed = m.trigger("b");
         m.run(Command::CancelRun { namespace: "default".into(), run: cancelled });
         m.now = at(6);
         assert!(m.attempt(missed, Token::default(), AttemptAction::Expire));
@@ -194,7 +195,8 @@ mod tests {
     }
 
     fn dead_webhooks(m: &Machine) -> Vec<RunId> {
-        let (namespace, queue) = ("default".into(), HTTP_QUEUE.into());
+        let namespace = "default".into();
+        let queue = HTTP_QUEUE.into();
         let dead =
             m.view().dead_letters(&DeadLetterQuery { namespace, queue, task: None, after: None, max: 99 }).unwrap();
         dead.items.iter().map(|run| run.id).collect()
@@ -224,7 +226,9 @@ mod tests {
     fn retry_purge_trim_and_expiry_remove_a_dead_letter() {
         let ways: [fn(TaskId, RunId) -> Vec<Command>; 4] = [
             |_, run| {
-                let (namespace, payload, idempotency) = ("default".into(), None, None);
+                let namespace = "default".into();
+                let payload = None;
+                let idempotency = None;
                 vec![Command::RetryRun(Box::new(RetryRun { namespace, run, payload, idempotency }))]
             },
             |_, run| vec![Command::ForgetDead { namespace: "default".into(), runs: vec![run] }],
@@ -258,7 +262,9 @@ mod tests {
         let run = m.trigger("a");
         m.outcome(run, Outcome::Failed);
         let replay = || {
-            let (namespace, what, carried) = ("default".into(), RunSource::Letter(run), RunContext::default());
+            let namespace = "default".into();
+            let what = RunSource::Letter(run);
+            let carried = RunContext::default();
             Command::StartRun(Box::new(StartRun {
                 namespace,
                 what,
@@ -353,7 +359,8 @@ mod tests {
         let task = m.create("a", queue_task(), None);
         let letter = m.trigger("a");
         let token = m.claim(claim_of("w", None, 1))[0].token;
-        let (retry, prepared) = (Default::default(), Some(Outcome::Failed));
+        let retry = Default::default();
+        let prepared = Some(Outcome::Failed);
         m.complete("w", (letter, token), Completion::Failed { error: "why".into(), retry, prepared });
         m.put("a", manual_task(), None);
         let webhook = m.trigger("a");

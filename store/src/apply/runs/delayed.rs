@@ -129,7 +129,8 @@ impl Apply<'_> {
 
     /// Applies `StartDelayed`, and replies with the number of timers that were due.
     pub fn start_delayed(&mut self, timers: &[DelayTimer]) -> ApplyResult {
-        let (mut done, mut budget) = (0, DELAYED_STEP);
+        let mut done = 0;
+        let mut budget = DELAYED_STEP;
         for &timer in timers {
             if timer.at > self.time || !schema::has_delay_timer(&self.read(), timer)? {
                 continue;

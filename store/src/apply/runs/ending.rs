@@ -229,7 +229,8 @@ mod tests {
     #[test]
     fn task_stays_active_however_its_run_is_aborted() {
         let dedup = Some(Dedup { key: "k".into(), ttl: Millis::from_secs(60), mode: DedupMode::Replace });
-        let (start_by, pause_on_failure) = (Some(Millis::from_secs(5)), Some(9));
+        let start_by = Some(Millis::from_secs(5));
+        let pause_on_failure = Some(9);
         let spec = TaskSpec { dedup, start_by, pause_on_failure, ..queue_task() };
         let claim_and_stop = |m: &mut Machine, run: RunId| {
             let token = m.claim(claim_of("w", None, 1))[0].token;

@@ -89,7 +89,8 @@ impl Apply<'_> {
     }
 
     fn index_finished_runs(&mut self, after: RunId, max_runs: u32) -> ApplyResult {
-        let (after, read) = (schema::run_key(after), self.read());
+        let after = schema::run_key(after);
+        let read = self.read();
         // Longer keys are run blobs.
         let rows = read.scan(schema::RUNS, Bound::Excluded(&after), Bound::Unbounded, false);
         let rows = rows.filter(|row| row.as_ref().map_or(true, |(key, _)| key.len() == after.len()));

@@ -132,7 +132,8 @@ impl Apply<'_> {
             // A repeated request keeps the first request's grace period.
             return Ok(Reply::Run(RunReply { run: id, occurrence: run.occurrence() }));
         }
-        let (has_grace, deadline) = (grace > Millis(0) && !already_requested, self.time.saturating_add(grace));
+        let has_grace = grace > Millis(0) && !already_requested;
+        let deadline = self.time.saturating_add(grace);
         if has_grace && run.lease().is_some() {
             self.end_lease_by(&mut run, deadline);
         } else if !(has_grace && self.cancel_parts_by(&mut run, deadline))
@@ -350,7 +351,8 @@ mod tests {
         m.run(Command::CreateNamespace { namespace: "other".into() });
         m.create("a", manual_task(), None);
         let payload = Some(Json::from_value(&"given".into()));
-        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
         let carried = RunContext::default();
         let start = StartRun { namespace, what, payload: payload.clone(), carried, idempotency: None, options: None };
         let Reply::Run(first) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run did not start") };
@@ -465,7 +467,8 @@ mod tests {
         let namespace = || "default".to_owned();
         let key = |key: &str| Some(Idempotency { key: key.into(), fingerprint: 1 });
         let start = |what, idempotency| {
-            let (payload, carried) = (None, RunContext::default());
+            let payload = None;
+            let carried = RunContext::default();
             Command::StartRun(Box::new(StartRun {
                 namespace: namespace(),
                 what,

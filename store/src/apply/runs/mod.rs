@@ -132,7 +132,8 @@ impl Apply<'_> {
         let has_flow = flow != RunPolicy::default() || input.caused_by.is_some();
         flow.priority = if flow.is_ordered() { 0 } else { input.details.priority.unwrap_or(flow.priority) };
         let flow = has_flow.then(|| {
-            let (namespace, caused_by) = (task.namespace.clone(), input.caused_by);
+            let namespace = task.namespace.clone();
+            let caused_by = input.caused_by;
             let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
             RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() }
         });
@@ -381,7 +382,8 @@ mod tests {
     fn manual_run_can_set_its_fair_key() {
         let mut m = Machine::new();
         m.create("a", queue_task(), None);
-        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload: None, carried, idempotency: None, options: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };

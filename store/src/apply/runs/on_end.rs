@@ -53,7 +53,8 @@ impl Apply<'_> {
             _ => spec.on_failure.as_ref(),
         };
         self.record_part_result(&run)?;
-        let (mut runs, mut callback) = (Vec::new(), None);
+        let mut runs = Vec::new();
+        let mut callback = None;
         // Nothing may be added to a namespace that is being deleted.
         if self.check_namespace_open(&task.namespace).is_ok() {
             let mut triggered = None;
@@ -144,13 +145,15 @@ impl Apply<'_> {
         target: HttpTarget,
         outcome: Json,
     ) -> TaskId {
-        let (mut context, has_templates) = (run.passed_on(), target.templates);
+        let mut context = run.passed_on();
+        let has_templates = target.templates;
         let mut spec = TaskSpec::plain(vec![Schedule::At(self.time)], Target::Http(target));
         spec.payload = Some(outcome);
         spec.retry = Retry::FOR_A_DAY;
         if has_templates {
             // The placeholders refer to the task and the time of the run.
-            (spec.labels, context.inherited) = (labels, self.inheritance(run, task));
+            spec.labels = labels;
+            context.inherited = self.inheritance(run, task);
         }
         spec.labels.insert(CALLBACK_LABEL.to_owned(), run.id.to_string());
         spec.carried = Some(context).filter(|context| *context != RunContext::default()).map(Box::new);
@@ -161,7 +164,8 @@ impl Apply<'_> {
     /// Creates an unnamed one-shot task that is due now, and does the work of the run `owner` for a cause.
     pub fn make_one_shot(&mut self, namespace: &str, spec: TaskSpec, owner: &Run, cause: WorkCause<'_>) -> TaskId {
         let task = TaskName { namespace: namespace.to_owned(), name: String::new() };
-        let (mode, begins) = (PutMode::Create, TaskStatus::Active);
+        let mode = PutMode::Create;
+        let begins = TaskStatus::Active;
         let next = Some(Next { scheduled_at: self.time, due_at: self.time });
         let prepared = PreparedPut { since: self.time, next, ..PreparedPut::default() };
         let put =
@@ -256,7 +260,8 @@ mod tests {
                 Some(outcome) => assert!(m.outcome(run, outcome)),
                 None => assert_eq!(code(&m.run(Command::CancelRun { namespace: "default".into(), run })), None),
             }
-            let (token, wake_at) = (m.get_run(run).token, m.now);
+            let token = m.get_run(run).token;
+            let wake_at = m.now;
             assert!(
                 m.effects.contains(&Effect::RunTimerArmed { run, token, wake_at }),
                 "the timer is due at once: {:?}",
@@ -274,7 +279,8 @@ mod tests {
         let Target::Http(http) = manual_task().target else { panic!("expected a webhook") };
         let receiver = HttpTarget { url: "http://127.0.0.1:9000/told".into(), ..http };
         m.create("after", manual_task(), None);
-        let (on_end, callback) = (Some("after".into()), Some(receiver.clone()));
+        let on_end = Some("after".into());
+        let callback = Some(receiver.clone());
         m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
         let run = m.trigger("a");
         m.outcome(run, Outcome::Failed);
@@ -301,9 +307,11 @@ mod tests {
         let mut m = Machine::new();
         let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
         m.create("after", manual_task(), None);
-        let (on_end, callback) = (Some("after".into()), Some(receiver));
+        let on_end = Some("after".into());
+        let callback = Some(receiver);
         m.create("a", TaskSpec { on_end, callback, ..manual_task() }, None);
-        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
         let carried = RunContext { trace: Some("trace".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload: None, carried, idempotency: None, options: None };
         let Reply::Run(RunReply { run, .. }) = m.run(Command::StartRun(Box::new(start))) else {
@@ -330,7 +338,8 @@ mod tests {
         for (level, reason) in cases {
             let mut m = Machine::at_level(level).with_node();
             m.create("after", manual_task(), None);
-            let (start_by, on_end) = (Some(Millis::from_secs(5)), Some("after".into()));
+            let start_by = Some(Millis::from_secs(5));
+            let on_end = Some("after".into());
             m.create("a", TaskSpec { start_by, on_end, ..queue_task() }, None);
             let run = m.trigger("a");
             m.now = at(6);
@@ -411,7 +420,8 @@ mod tests {
         m.run(Command::CreateNamespace { namespace: "x".into() });
         let task_name = |name: &str| TaskName { namespace: "x".into(), name: name.into() };
         let Target::Http(receiver) = manual_task().target else { panic!("expected a webhook") };
-        let (on_end, callback) = (Some("after".into()), Some(receiver));
+        let on_end = Some("after".into());
+        let callback = Some(receiver);
         for (name, spec) in [("after", manual_task()), ("a", TaskSpec { on_end, callback, ..manual_task() })] {
             let put = m.prepared(task_name(name), spec, PutMode::Create, None);
             m.run(Command::PutTask(Box::new(put)));

@@ -287,11 +287,15 @@ mod tests {
                 breaker_delay: None,
             };
             m.run(Command::Outcomes { lines: vec![item] });
-            let (ended_at, status, error) = (at(3), Some(503), "no".to_owned());
+            let ended_at = at(3);
+            let status = Some(503);
+            let error = "no".to_owned();
             let failure = (result == AttemptResult::Failed).then_some(super::FailureKind::Refused);
             let record = AttemptRecord { number: 1, token, node: NodeId(1), ended_at, result, status, error, failure };
-            let (run, is_retrying) = (m.get_run(run), state == RunState::Retrying);
-            let (finished_at, retry_at) = ((!is_retrying).then_some(at(3)), is_retrying.then_some(at(8)));
+            let run = m.get_run(run);
+            let is_retrying = state == RunState::Retrying;
+            let finished_at = (!is_retrying).then_some(at(3));
+            let retry_at = is_retrying.then_some(at(8));
             assert_eq!((run.state, run.finished_at, run.retry_at), (state, finished_at, retry_at), "{outcome:?}");
             assert_eq!((run.attempts, m.task(id).failures), (vec![record], failures), "{outcome:?}");
         }
@@ -314,7 +318,8 @@ mod tests {
         let tasks = ["a", "b"].map(|name| m.create(name, spec.clone(), None));
         let runs = ["a", "b", "b", "a"].map(|name| m.trigger(name));
         m.outcome(runs[0], Outcome::Succeeded);
-        let (status, error) = (None, String::new());
+        let status = None;
+        let error = String::new();
         let lines = runs.map(|run| {
             let token = m.get_run(run).token;
             OutcomeItem {

@@ -68,7 +68,9 @@ impl Apply<'_> {
     /// has no owner.
     pub fn start_fan_out(&mut self, mut run: Run, token: Token) -> StoreResult<()> {
         let start_at = self.fan_out_start_time(&run)?;
-        (run.state, run.token, run.retry_at) = (RunState::Running, token, None);
+        run.state = RunState::Running;
+        run.token = token;
+        run.retry_at = None;
         run.attempt += 1;
         schema::put_live_run(self.overlay, &run);
         self.emit_run_changed(&run);
@@ -122,11 +124,13 @@ impl Apply<'_> {
             at_once = at_once.min(campanile_model::limits::COPIED_BYTES.div_ceil(part_bytes.max(1)) as u32);
         }
         let batch = created..total.min(created + at_once);
-        let (visited, earlier) = (batch.len() as u32, self.earlier_parts(&run)?);
+        let visited = batch.len() as u32;
+        let earlier = self.earlier_parts(&run)?;
         if created == 0 && self.level().has(Rule::WorkRecords) {
             run.details.parts.get_or_insert_default();
         }
-        let (mut first, mut count) = (None, 0);
+        let mut first = None;
+        let mut count = 0;
         for index in batch {
             let for_worker = workers.as_ref().and_then(|workers| workers.get(index as usize));
             let earlier = earlier.get(&part_name(for_worker, index, total));
@@ -172,10 +176,12 @@ impl Apply<'_> {
             if let Some(earlier) = earlier.and_then(|earlier| earlier.run.as_ref()) {
                 self.continue_part(part_task, earlier, (parent_spec, own_payload.as_ref()))?;
             }
-            (first, count) = (first.or(Some(part_task)), count + 1);
+            first = first.or(Some(part_task));
+            count = count + 1;
         }
         if let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) {
-            (parts.made, parts.succeeded) = (parts.made + visited, parts.succeeded + visited - count);
+            parts.made = parts.made + visited;
+            parts.succeeded = parts.succeeded + visited - count;
             parts.tasks.extend(first.map(|first| (first, count)));
         }
         run.details.parts.iter_mut().for_each(|records| records.tasks.extend(first.map(|first| (first, count))));
@@ -320,7 +326,8 @@ impl Apply<'_> {
         }
         let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
         let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
-        let (read, mut found) = (self.read(), Vec::new());
+        let read = self.read();
+        let mut found = Vec::new();
         let mut absent = Vec::new();
         for row in schema::scan_names(&read, &prefix) {
             let (key, row) = row?;
@@ -439,7 +446,8 @@ impl Apply<'_> {
     fn join_parts(&mut self, mut parent: Run) -> ApplyResult<()> {
         let (total, needed) = parent.shards().unwrap_or_default();
         let Some(parts) = parent.flow.as_mut().and_then(|flow| flow.parts.as_mut()) else { return Ok(()) };
-        let (succeeded, failed) = (parts.succeeded, parts.failed);
+        let succeeded = parts.succeeded;
+        let failed = parts.failed;
         if succeeded + failed < total {
             schema::put_live_run(self.overlay, &parent);
             return Ok(());

@@ -19,7 +19,8 @@ fn parts_of(m: &Machine, run: RunId) -> Vec<TaskId> {
 /// Applies `action` to a run until it has no more effect, as the leader would, and returns the number of steps. Checks
 /// that each step arms a timer exactly if another step is needed.
 fn drive(m: &mut Machine, run: RunId, action: AttemptAction) -> u32 {
-    let (token, mut steps) = (m.get_run(run).token, 0);
+    let token = m.get_run(run).token;
+    let mut steps = 0;
     while m.attempt(run, token, action) {
         steps += 1;
         assert!(steps < 99, "{action:?} of run {run} never finishes");
@@ -78,9 +79,11 @@ fn many_parts_are_created_and_cancelled_in_batches() {
     assert_eq!(parts.len() as u32, 2 * PARTS_AT_ONCE + 1);
     let query = TaskQuery { exclude_parts: true, ..TaskQuery::default() };
     assert_eq!(m.view().list_tasks(&query).unwrap().items.len(), 1, "the list leaves out parts");
-    let (steps, running) = (finish_part(&mut m, parts[0], Outcome::Succeeded), m.fire(parts[1], None).unwrap());
+    let steps = finish_part(&mut m, parts[0], Outcome::Succeeded);
+    let running = m.fire(parts[1], None).unwrap();
     m.run(Command::CancelRun { namespace: "default".into(), run: parent });
-    let (token, wake_at) = (m.get_run(parent).token, m.now);
+    let token = m.get_run(parent).token;
+    let wake_at = m.now;
     assert!(
         m.effects.contains(&Effect::RunTimerArmed { run: parent, token, wake_at }),
         "cancelling the parts starts at once"
@@ -291,7 +294,8 @@ fn every_node_has_a_part_even_if_it_is_lost() {
     let mut m = Machine::new();
     let target = Target::Exec(ExecTarget::new(vec!["/bin/true".into()]));
     m.create("a", TaskSpec { broadcast: Some(Broadcast::default()), ..TaskSpec::plain(Vec::new(), target) }, None);
-    let (namespace, queue) = ("default".to_owned(), EXEC_QUEUE.to_owned());
+    let namespace = "default".to_owned();
+    let queue = EXEC_QUEUE.to_owned();
     assert!(
         m.effects.contains(&Effect::QueueReady { namespace, queue, selectors: Vec::new() }),
         "nodes are notified of the new queue"
@@ -320,7 +324,8 @@ fn every_node_has_a_part_even_if_it_is_lost() {
 #[test]
 fn broadcast_waits_for_nodes_to_register() {
     let mut m = Machine::new();
-    let (broadcast, target) = (Some(Broadcast::default()), ExecTarget::new(vec!["/bin/true".into()]));
+    let broadcast = Some(Broadcast::default());
+    let target = ExecTarget::new(vec!["/bin/true".into()]);
     m.create("a", TaskSpec { broadcast, ..TaskSpec::plain(Vec::new(), Target::Exec(target)) }, None);
     m.run(Command::NodeUp { node: NodeId(2), incarnation: 1, shards: Vec::new() });
     let about = AboutWorker { queues: vec![EXEC_QUEUE.to_owned()], ..AboutWorker::default() };
@@ -427,7 +432,8 @@ fn parts_inherit_the_payload_and_fair_key_of_the_run() {
     for (payload, expected) in [(None, text("the task's")), (text("its own"), text("its own"))] {
         let mut m = Machine::new();
         m.create("a", TaskSpec { payload: text("the task's"), ..sharded(2, 1000) }, None);
-        let (namespace, what) = ("default".into(), RunSource::Task("a".into()));
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
         let carried = RunContext { fair: Some("b".into()), ..RunContext::default() };
         let start = StartRun { namespace, what, payload, carried, idempotency: None, options: None };
         let Reply::Run(started) = m.run(Command::StartRun(Box::new(start))) else { panic!("the run should start") };
@@ -516,7 +522,8 @@ fn attempt_errors_keep_their_released_text_at_level_15() {
 
 #[test]
 fn broadcast_to_too_many_workers_is_retried() {
-    let (parts, max_workers) = (u64::from(limits::SHARDS), limits::BROADCAST_WORKERS);
+    let parts = u64::from(limits::SHARDS);
+    let max_workers = limits::BROADCAST_WORKERS;
     let cases = [
         (parts, 0, RunState::Running),
         (parts + 1, 0, RunState::Retrying),

@@ -86,7 +86,8 @@ impl Apply<'_> {
         }
         let context = input.carried.get_or_insert_default();
         let passed_on = run.passed_on();
-        (context.trace, context.cause) = (context.trace.take().or(passed_on.trace), passed_on.cause);
+        context.trace = context.trace.take().or(passed_on.trace);
+        context.cause = passed_on.cause;
         context.inherited = self.inheritance(&run, &task);
         if kind == RetryKind::Replay
             && let Some(holder) = self.check_replay(&task, &input)?
@@ -163,8 +164,10 @@ impl Apply<'_> {
         input: &mut RunInput,
         kind: RetryKind,
     ) -> ApplyResult<()> {
-        let (read, is_forced) = (self.read(), kind == RetryKind::Forced);
-        let (chains, last) = (Chains(&read), newest.unwrap_or(run));
+        let read = self.read();
+        let is_forced = kind == RetryKind::Forced;
+        let chains = Chains(&read);
+        let last = newest.unwrap_or(run);
         if !is_forced
             && input.call.is_none()
             && let Some(why) = chains.objection(last, input.payload.as_ref())?

@@ -73,7 +73,8 @@ impl Apply<'_> {
 
     /// Returns the first ids after `after` of all runs, whether delayed, live or finished.
     fn next_run_ids(&self, after: RunId, max: usize) -> StoreResult<Vec<RunId>> {
-        let (read, mut ids) = (self.read(), Vec::new());
+        let read = self.read();
+        let mut ids = Vec::new();
         for family in [schema::DELAYED, schema::LIVE, schema::RUNS] {
             let later = RunId(after.0 + 1)..RunId(u64::MAX);
             for id in lookups::run_ids(&read, self.partition, family, later, false).take(max) {

@@ -116,8 +116,10 @@ impl Apply<'_> {
             return Ok(Reply::Lines { done: 0 });
         };
         let times = schema::backfill_times(&self.read(), id)?;
-        let (now, interval) = (self.micros(), (backfill.rate.interval_nanos() / 1000) as i64);
-        let (mut next, before) = (timer.next_micros.max(now - SLACK_MICROS), backfill.handled());
+        let now = self.micros();
+        let interval = (backfill.rate.interval_nanos() / 1000) as i64;
+        let mut next = timer.next_micros.max(now - SLACK_MICROS);
+        let before = backfill.handled();
         self.caller = backfill.author.as_ref().map(|author| author.name.clone());
         for at in times.into_iter().skip(before as usize).take(knob!(BackfillStep, BACKFILL_STEP)) {
             let task = schema::required_task(&self.read(), id)?;
@@ -138,7 +140,8 @@ impl Apply<'_> {
                 }
                 Err(failed) => return Err(failed),
             }
-            (backfill.reached, next) = (Some(at), next.saturating_add(interval));
+            backfill.reached = Some(at);
+            next = next.saturating_add(interval);
         }
         self.caller = None;
         let done = backfill.handled() - before;

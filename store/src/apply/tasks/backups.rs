@@ -27,7 +27,8 @@ impl Apply<'_> {
         if !self.level().has(Rule::EarlierJobsSpareBackups) || !schema::writes_backups(&self.read(), task)? {
             return Ok(false);
         }
-        let (mut version, mut written_at) = (task.version, task.version_at);
+        let mut version = task.version;
+        let mut written_at = task.version_at;
         while written_at >= time && version > 1 {
             version -= 1;
             let backed_up = schema::spec(&self.read(), task.id, version)?.is_some_and(|spec| spec.backs_up());

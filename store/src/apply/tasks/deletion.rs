@@ -133,7 +133,9 @@ mod tests {
 
     fn job(delay: Option<Millis>) -> Command {
         let options = Some(Box::new(JobOptions { due: delay.map(Due::After), ..JobOptions::default() }));
-        let (namespace, what, carried) = ("default".into(), RunSource::Task("a".into()), RunContext::default());
+        let namespace = "default".into();
+        let what = RunSource::Task("a".into());
+        let carried = RunContext::default();
         Command::StartRun(Box::new(StartRun { namespace, what, payload: None, carried, idempotency: None, options }))
     }
 

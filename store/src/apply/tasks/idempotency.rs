@@ -272,7 +272,8 @@ mod tests {
     /// Overwrites the namespace's cached key counts.
     fn set_key_counts(m: &mut Machine, run_keys: RunKeyCounts, all: u64) {
         let namespace = m.applier.pending_batch().unwrap().cached.namespaces.get_mut("default").unwrap();
-        (namespace.run_keys, namespace.row.counts.idempotency_keys) = (run_keys, all);
+        namespace.run_keys = run_keys;
+        namespace.row.counts.idempotency_keys = all;
     }
 
     fn trigger(key: Option<&str>) -> Command {

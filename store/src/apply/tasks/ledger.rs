@@ -100,7 +100,8 @@ impl Apply<'_> {
             flow,
         });
         run.details.occurrence = task.details.occurrence.take().map(|id| *id);
-        (run.state, run.finished_at) = (RunState::Missed, Some(self.time));
+        run.state = RunState::Missed;
+        run.finished_at = Some(self.time);
         run.details.error = Some(format!("it was {} late, which its catch_up does not allow", self.time.since(at)));
         schema::put_finished_run(self.overlay, &run);
         self.add_dead_letter(&run, &task.namespace)?;
@@ -109,7 +110,8 @@ impl Apply<'_> {
         task.last_ended = self.time;
         let key = LedgerKey { task: task.id, scheduled_at: at, origin: Origin::Schedule };
         self.add_ledger_entry(task, key, &LedgerRow::Missed { reason, run: run.id });
-        (task.version_lines, task.open_line) = (task.version_lines + 1, None);
+        task.version_lines = task.version_lines + 1;
+        task.open_line = None;
         Ok(())
     }
 

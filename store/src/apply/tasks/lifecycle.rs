@@ -42,7 +42,8 @@ impl Apply<'_> {
     pub fn skip_held(&mut self, task: &mut TaskState) -> ApplyResult<()> {
         let Some(held) = task.overdue_held(self.level(), self.time) else { return Ok(()) };
         self.record_skipped(task, held.scheduled_at, held.scheduled_at, 1, Reason::Paused)?;
-        (task.decided_until, task.next) = (held.scheduled_at, None);
+        task.decided_until = held.scheduled_at;
+        task.next = None;
         Ok(())
     }
 
@@ -186,7 +187,8 @@ mod tests {
         let mut m = Machine::new();
         let a = m.create("a", recurring(), next(60));
         let b = m.create("b", one_shot(60), next(60));
-        let (x, y) = (m.fire(a, next(120)).unwrap(), m.fire(b, None).unwrap());
+        let x = m.fire(a, next(120)).unwrap();
+        let y = m.fire(b, None).unwrap();
         m.delete("a", true);
         assert_eq!(m.get_run(x).state, RunState::Cancelled);
         assert_eq!(m.get_run(y).state, RunState::Running, "another task's run is left alone");

@@ -138,7 +138,8 @@ impl Apply<'_> {
     pub fn update_task(&mut self, task: &mut TaskState, put: &PutTask, prepared: &PreparedPut) -> ApplyResult<u32> {
         self.check_settled(task)?;
         // A held occurrence stays if the times stay. Otherwise it is recorded as paused.
-        let (mut decided_until, mut skips_held) = (task.decided_until, false);
+        let mut decided_until = task.decided_until;
+        let mut skips_held = false;
         let overdue = task.next.filter(|next| task.status == TaskStatus::Active && next.due_at <= self.time);
         let dropped = overdue.zip(prepared.dropped).filter(|(first, (last, _))| first.scheduled_at <= *last);
         if let Some((_, (last, _))) = dropped {
@@ -303,7 +304,8 @@ mod tests {
         other_namespace.task.namespace = "other".into();
         assert_eq!(code(&m.run(Command::PutTask(Box::new(other_namespace)))), Some(Code::NamespaceNotFound));
         // Each task without a name is a new one.
-        let (x, y) = (m.create("", manual_task(), None), m.create("", manual_task(), None));
+        let x = m.create("", manual_task(), None);
+        let y = m.create("", manual_task(), None);
         assert_ne!(x, y);
         assert_eq!(m.view().find_task(&named(&x.to_string())).unwrap().unwrap().id, x);
         assert_eq!(m.view().counts().unwrap().tasks, 3);
@@ -465,7 +467,8 @@ mod tests {
         let old_policy = m.task(id);
         assert_eq!((old_policy.failures, old_policy.version_lines, old_policy.tally.fired), (1, 1, 1));
         m.now = at(70);
-        let (retention, grace) = (Retention { runs: 7, age: Millis(0) }, Millis::from_secs(3));
+        let retention = Retention { runs: 7, age: Millis(0) };
+        let grace = Millis::from_secs(3);
         let catch_up = CatchUp { grace, ..CatchUp::default() };
         m.put("a", TaskSpec { remaining: Some(5), retention, catch_up, ..spec }, next(130));
         let expected = TaskState {
@@ -501,7 +504,8 @@ mod tests {
         let payload = Some(Json::from_value(&"longer than it may be by now".into()));
         let spec = TaskSpec { payload, ..queue_task() };
         m.create("a", spec.clone(), None);
-        let (namespace, queue) = ("default".to_owned(), "mail".to_owned());
+        let namespace = "default".to_owned();
+        let queue = "mail".to_owned();
         let quota = Quota { payload_bytes: Some(9), ..Quota::default() };
         assert_eq!(m.run(Command::SetQuota { namespace: namespace.clone(), quota }), Reply::Done);
         assert_eq!(m.run(Command::DeleteQueue { namespace, queue }), Reply::Done);

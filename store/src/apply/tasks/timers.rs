@@ -140,7 +140,8 @@ mod tests {
         let spec = TaskSpec { schedules: vec![Schedule::Every(spacing); schedules], ..recurring() };
         let id = m.create("a", spec, due(at(0).saturating_add(spacing)));
         m.pause("a");
-        let (mut gaps, mut wake_time) = (Vec::new(), armed_at(&m).expect("the timer is armed"));
+        let mut gaps = Vec::new();
+        let mut wake_time = armed_at(&m).expect("the timer is armed");
         while wake_time < at(7200) {
             m.now = wake_time;
             let first = m.task(id).next.expect("the task has a next occurrence").scheduled_at;

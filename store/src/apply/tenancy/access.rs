@@ -43,7 +43,8 @@ fn truncate(name: &str, max_bytes: usize) -> String {
 impl Apply<'_> {
     /// Applies a command on behalf of its actor, and audits it.
     pub fn apply_authenticated(&mut self, request: &Authenticated) -> StoreResult<Reply> {
-        (self.is_external, self.is_repeated) = (request.by.name != CLUSTER, false);
+        self.is_external = request.by.name != CLUSTER;
+        self.is_repeated = false;
         let needs_caller = matches!(
             request.command,
             Command::TriggerTask(_) | Command::StartRun(_) | Command::RetryRun(_) | Command::Workflow(_)
@@ -51,7 +52,8 @@ impl Apply<'_> {
             && self.level().has(Rule::Approvals));
         self.caller = (needs_caller && self.is_external).then(|| request.by.name.clone());
         let reply = self.command(&request.command);
-        (self.is_external, self.caller) = (false, None);
+        self.is_external = false;
+        self.caller = None;
         let reply = reply?;
         let rejection_code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code) } else { None };
         let Some(action) = request.command.audit_action() else { return Ok(reply) };
@@ -235,10 +237,12 @@ impl Apply<'_> {
         // Rows written before buckets existed are the oldest. They count as one more bucket.
         let uncounted = rows - counts.values().sum::<u64>();
         let buckets = counts.len() as u64 + u64::from(uncounted > 0);
-        let (mut fullest, mut most_rows) = (None, uncounted);
+        let mut fullest = None;
+        let mut most_rows = uncounted;
         for (bucket, count) in counts {
             if *count > most_rows {
-                (fullest, most_rows) = (Some(*bucket), *count);
+                fullest = Some(*bucket);
+                most_rows = *count;
             }
         }
         let excess = most_rows - max_kept / buckets;

@@ -9,7 +9,8 @@ use crate::apply::testing::*;
 
 fn token(role: &str, namespace: Option<&str>) -> Box<AccessToken> {
     let grants = vec![Grant { role: role.into(), namespace: namespace.map(str::to_owned), queues: Vec::new() }];
-    let (created_at, created_by) = (Timestamp::MIN, "file:admin".to_owned());
+    let created_at = Timestamp::MIN;
+    let created_by = "file:admin".to_owned();
     Box::new(AccessToken {
         makers: Vec::new(),
         hash: [7; 32],
@@ -117,7 +118,8 @@ fn creating_many_tokens_does_not_evict_rows_of_others() {
     let mut m = Machine::new();
     m.run(audit_rows("token:quiet", 9));
     let commands = (0..200).flat_map(|number| {
-        let (name, mut token) = (format!("made-{number}"), token("viewer", None));
+        let name = format!("made-{number}");
+        let mut token = token("viewer", None);
         token.created_by = "token:boss".into();
         let activity = audit_rows(&format!("token:{name}"), 5);
         [Command::CreateToken { name, token }, activity]
@@ -180,7 +182,8 @@ fn rows_from_before_buckets_count_as_one_bucket() {
         let key = crate::schema::audit_key(Partition::FIRST, at(0), LogPosition::new(Partition::FIRST, 1, position));
         crate::schema::put_audit(&mut batch.overlay, key, &row);
     }
-    (batch.cached.access.rows, batch.cached.access_changed) = (9, true);
+    batch.cached.access.rows = 9;
+    batch.cached.access_changed = true;
     m.run(audit_rows("token:new", 5));
     assert_eq!(rows_by_actor(&m).values().sum::<usize>(), 14);
     let trim = |kept| Command::TrimAudit { before: Timestamp::MIN, kept, max_rows: 99 };
@@ -233,7 +236,9 @@ fn namespace_quota_is_enforced() {
     assert_eq!(code(&m.put("b", with_payload("7 chars"), None)), None);
     let payload = Some(Json::from_value(&"too many".into()));
     let what = RunSource::Task("b".into());
-    let (namespace, run, idempotency) = ("default".to_owned(), RunId(5), None);
+    let namespace = "default".to_owned();
+    let run = RunId(5);
+    let idempotency = None;
     let retry = RetryRun { namespace: namespace.clone(), run, payload: payload.clone(), idempotency: None };
     assert_eq!(code(&m.run(Command::RetryRun(Box::new(retry)))), Some(Code::QuotaExceeded));
     let start = StartRun { namespace, what, payload, carried: Default::default(), idempotency, options: None };
@@ -348,7 +353,8 @@ fn add_and_remove_give_the_same_state_in_one_batch_or_two() {
     let trim = Command::TrimAudit { before: Timestamp::MIN, kept: 0, max_rows: 9 };
     let create = Command::CreateToken { name: "ci".into(), token: token("viewer", None) };
     for commands in [[audit_rows("token:ci", 2), trim], [create, Command::RevokeToken { name: "ci".into() }]] {
-        let (mut m, mut lagging) = (Machine::new(), Machine::new());
+        let mut m = Machine::new();
+        let mut lagging = Machine::new();
         for command in commands {
             lagging.index += 1;
             let entry = Entry { time: lagging.now, commands: vec![command.clone()] };
@@ -404,7 +410,8 @@ fn secret_is_resealed_only_if_unchanged() {
     let mut m = Machine::new();
     let put = |value: &str, instead_of: Option<&str>| {
         let secret = Box::new(Secret { hosts: Vec::new(), value: value.into(), before: None, changed_at: at(0) });
-        let (namespace, name) = ("default".into(), "s".into());
+        let namespace = "default".into();
+        let name = "s".into();
         Command::PutSecret { namespace, name, secret, instead_of: instead_of.map(str::to_owned) }
     };
     let cases =

@@ -429,11 +429,13 @@ mod tests {
     #[test]
     fn commands_in_a_missing_namespace_are_rejected() {
         let mut m = Machine::new();
-        let (namespace, run) = (|| "other".to_owned(), RunId(5));
+        let namespace = || "other".to_owned();
+        let run = RunId(5);
         let worker = || WorkerName { namespace: namespace(), name: "w".into() };
         let idempotency = || Some(Idempotency { key: "k".into(), fingerprint: 1 });
         let task = TaskName { namespace: namespace(), name: "a".into() };
-        let (what, carried) = (RunSource::Task("a".into()), RunContext::default());
+        let what = RunSource::Task("a".into());
+        let carried = RunContext::default();
         let start = StartRun {
             namespace: namespace(),
             what,

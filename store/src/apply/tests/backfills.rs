@@ -7,7 +7,8 @@ use crate::apply::testing::*;
 
 /// Starts a backfill of the occurrences at these seconds.
 pub(super) fn start(m: &mut Machine, id: TaskId, secs: &[i64], rate: &str) -> Reply {
-    let (task, times) = (m.task(id), secs.iter().map(|secs| at(*secs)).collect::<Vec<_>>());
+    let task = m.task(id);
+    let times = secs.iter().map(|secs| at(*secs)).collect::<Vec<_>>();
     m.run(Command::StartBackfill(Box::new(StartBackfill {
         covered: None,
         task: named(&task.name),

@@ -44,7 +44,8 @@ fn proposals_from_an_earlier_calendar_change_nothing() {
     put.prepared.as_mut().unwrap().calendars = revision(&m);
     let fire = FireItem { calendars: revision(&m), ..m.fire_item(id, Decision::Fire, next(120)) };
     let rearm = |revision| {
-        let (namespace, calendar) = ("default".into(), "work".into());
+        let namespace = "default".into();
+        let calendar = "work".into();
         Command::RearmTasks { namespace, calendar, revision, items: Vec::new(), after: None }
     };
     let stale_rearm = rearm(revision(&m));

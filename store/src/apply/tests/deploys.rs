@@ -154,7 +154,9 @@ pub(super) fn script_machines() -> Machine {
     let (mut m, run) = with_job(&[]);
     let report = |name: &str, signs_off| {
         let mut report = Box::<MachineReport>::default();
-        (report.instance, report.queues, report.signs_off) = ("1".into(), vec!["mail".into()], signs_off);
+        report.instance = "1".into();
+        report.queues = vec!["mail".into()];
+        report.signs_off = signs_off;
         Command::ReportMachine { worker: worker(name), report }
     };
     m.run_all(vec![report("a", false), report("b", false)]);

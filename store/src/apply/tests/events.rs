@@ -70,7 +70,8 @@ fn a_repeated_proposal_fires_nothing() {
 #[test]
 fn an_event_does_not_overtake_the_backlog() {
     let mut m = Machine::new();
-    let (plain, _) = (listen(&mut m, "plain", Trigger::on("ping")), filtered(&mut m));
+    let plain = listen(&mut m, "plain", Trigger::on("ping"));
+    let _ = filtered(&mut m);
     for (kind, id) in [("ping", "1"), ("order", "2"), ("ping", "3")] {
         send(&mut m, kind, id);
     }
@@ -105,7 +106,8 @@ fn an_event_of_a_pause_does_not_fire_after_the_resume() {
 #[test]
 fn a_delayed_match_waits_for_earlier_events_that_may_withdraw_it() {
     let mut m = Machine::new();
-    let (id, payment) = (filtered(&mut m), EventWait::on("payment"));
+    let id = filtered(&mut m);
+    let payment = EventWait::on("payment");
     send(&mut m, "order", "1");
     let delay = Delay {
         wait: Millis::from_secs(10),

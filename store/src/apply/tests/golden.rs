@@ -307,7 +307,8 @@ fn record_transcript() -> Transcript {
         5090,
         vec![Command::PostponeTimer { task: every, version: 1, wake_at: at(6000) }],
     );
-    let (namespace, queue) = ("default".into(), "mail".into());
+    let namespace = "default".into();
+    let queue = "mail".into();
     t.step(
         "The rest is garbage-collected in small batches",
         90_000,
@@ -361,7 +362,8 @@ fn script_workers(t: &mut Transcript) {
     let trigger = || Command::TriggerTask(TriggerTask { task: named("mails"), idempotency: None });
     t.step("Three of its runs are queued", 5052, vec![trigger(), trigger(), trigger()]);
     let settings = QueueSettings { rate: "1/s".parse().ok(), concurrency: Some(2), ..QueueSettings::default() };
-    let (namespace, queue) = ("default".into(), "mail".into());
+    let namespace = "default".into();
+    let queue = "mail".into();
     let capacity = Some(3);
     let about = AboutWorker { capacity, ..AboutWorker::default() };
     t.step(
@@ -419,7 +421,8 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     let start = |number: u8| {
         let payload = Some(Json::from_value(&number.into()));
         let carried = RunContext { dedup: Some(format!("only-{number}")), ..RunContext::default() };
-        let (namespace, what) = ("default".into(), RunSource::Task("limited".into()));
+        let namespace = "default".into();
+        let what = RunSource::Task("limited".into());
         Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None, options: None }))
     };
     let replies = t.step(
@@ -448,7 +451,8 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     t.put("A sharded task is created", 5059, "parts", sharded, None);
     let start = Command::TriggerTask(TriggerTask { task: named("parts"), idempotency: None });
     t.step("The sharded task is triggered", 5059, vec![start]);
-    let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
+    let parent = t.last_live();
+    let expected = t.m.get_run(t.last_live()).token;
     let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
     t.step("Its parts are created", 5059, vec![Command::Attempts { lines: vec![parts] }]);
     let broadcast = TaskSpec { broadcast: Some(Broadcast::default()), ..queue_task() };
@@ -457,14 +461,16 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
     t.step("One worker registers", 5059, vec![Command::HearWorkers { workers: vec![(worker("w"), about)] }]);
     let start = Command::TriggerTask(TriggerTask { task: named("each"), idempotency: None });
     t.step("The broadcast is triggered", 5059, vec![start]);
-    let (parent, expected) = (t.last_live(), t.m.get_run(t.last_live()).token);
+    let parent = t.last_live();
+    let expected = t.m.get_run(t.last_live()).token;
     let parts = AttemptItem { run: parent, expected, action: AttemptAction::Parts };
     t.step("The worker's part is created", 5059, vec![Command::Attempts { lines: vec![parts] }]);
     let role = Role { tokens_expire_with_maker: false, rights: vec![Right::Read] };
     let put = |name: &str| Command::PutRole { name: name.into(), role: role.clone() };
     t.step("Two roles are created", 5059, vec![put("reader"), put("follower")]);
     let grants = vec![Grant { role: "reader".into(), namespace: Some("default".into()), queues: Vec::new() }];
-    let (created_at, expires_at) = (Timestamp::MIN, Some(at(9000)));
+    let created_at = Timestamp::MIN;
+    let expires_at = Some(at(9000));
     let token = AccessToken {
         makers: Vec::new(),
         hash: [5; 32],

@@ -10,7 +10,8 @@ fn with_payload(number: u32, keep_versions: Option<u32>) -> TaskSpec {
 
 /// Returns the versions that have a record, and those that have a definition.
 fn kept(m: &Machine, id: TaskId) -> (Vec<u32>, Vec<u32>) {
-    let (view, task) = (m.view(), m.task(id));
+    let view = m.view();
+    let task = m.task(id);
     assert_eq!(view.check_integrity().unwrap(), [""; 0]);
     let recorded = (1..=task.version).filter(|version| view.version_record(&task, *version).unwrap().is_some());
     (recorded.collect(), (1..=task.version).filter(|version| view.spec(id, *version).unwrap().is_some()).collect())

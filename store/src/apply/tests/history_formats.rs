@@ -37,7 +37,8 @@ pub(super) fn script_history() -> Machine {
     m.decide(id, Decision::Lapse { last: at(60), count: 1, reason: Reason::Calendar }, next(120));
     put_calendar(&mut m, "work", "mon-sat");
     let items = vec![FireItem { calendars: revision(&m), ..m.fire_item(id, Decision::Rearm, next(90)) }];
-    let (namespace, calendar) = ("default".into(), "work".into());
+    let namespace = "default".into();
+    let calendar = "work".into();
     m.run(Command::RearmTasks { namespace, calendar, revision: revision(&m), items, after: Some(id) });
 
     start(&mut m, id, &[-60], "1/s");

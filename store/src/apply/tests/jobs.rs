@@ -186,7 +186,8 @@ pub(super) fn script_jobs() -> Machine {
     let mut m = Machine::new();
     let quota = Quota { delayed_runs: Some(5), dead_letters: Some(6), ..Quota::default() };
     m.run(Command::SetQuota { namespace: "default".into(), quota });
-    let (description, concurrency) = (Some("Sends mail".into()), Some(Concurrency::ordered("k")));
+    let description = Some("Sends mail".into());
+    let concurrency = Some(Concurrency::ordered("k"));
     let task = m.create("a", TaskSpec { description, concurrency, ..queue_task() }, None);
     let options = JobOptions {
         due: Some(Due::After(Millis::from_secs(10))),
@@ -202,7 +203,8 @@ pub(super) fn script_jobs() -> Machine {
     let claimed = m.claim(claim_of("w", None, 1))[0];
     let failed =
         Completion::Failed { error: "boom".into(), retry: api::RetryAsked::Never, prepared: Some(Outcome::Failed) };
-    let (stack, output_tail) = (Some("line 1".into()), Some("the end".into()));
+    let stack = Some("line 1".into());
+    let output_tail = Some("the end".into());
     let failed = CompleteItem { stack, output_tail, ..CompleteItem::new(claimed.run, claimed.token, failed) };
     let lines = vec![failed, CompleteItem::new(run, Token(1), Completion::Unhandled)];
     m.run(Command::Complete(Box::new(Complete { worker: worker("w"), lines })));
@@ -252,7 +254,9 @@ pub fn script_deletion() -> Machine {
     let mut m = Machine::new();
     let task = m.create("a", queue_task(), None);
     let options = Some(Box::new(JobOptions { due: Some(Due::After(Millis(1))), ..JobOptions::default() }));
-    let (namespace, what, carried) = ("default".into(), RunSource::Task("a".into()), RunContext::default());
+    let namespace = "default".into();
+    let what = RunSource::Task("a".into());
+    let carried = RunContext::default();
     let job = StartRun { namespace, what, payload: None, carried, idempotency: None, options };
     for _ in 0..=DELAYED_STEP {
         m.run(Command::StartRun(Box::new(job.clone())));

@@ -69,7 +69,8 @@ pub(super) fn script_kept_events() -> Machine {
     m.pause("a");
     read_event(&mut m, "order", "3", None);
     let mut hook = HookSpec::new("push", SignatureScheme::Hmac, "key");
-    (hook.id_header, hook.hmac) = (Some("x-id".into()), Some(HookHmac::default()));
+    hook.id_header = Some("x-id".into());
+    hook.hmac = Some(HookHmac::default());
     act(&mut m, EventAction::SetHook { name: "h".into(), hook: Some(hook) });
     receive(&mut m);
     assert_eq!((inbox(&m).waiting.count, inbox(&m).unfired.count, inbox(&m).hook_ids.count), (1, 1, 1));
@@ -99,7 +100,8 @@ fn a_replay_fires_once_even_after_the_window() {
 #[test]
 fn a_match_of_a_pause_is_still_withdrawn_and_fires_only_if_it_is_replayed() {
     let mut m = Machine::new();
-    let (task, payment) = (listen(&mut m, "a", Trigger::on("order").only_if("true")), EventWait::on("payment"));
+    let task = listen(&mut m, "a", Trigger::on("order").only_if("true"));
+    let payment = EventWait::on("payment");
     m.pause("a");
     for key in 1..=3 {
         send(&mut m, "order", &key.to_string());
@@ -126,7 +128,8 @@ fn a_source_withdraws_a_match_that_is_held() {
 
 fn withdraws_a_held_match(caught_up_in: u64) {
     let mut m = with_source(BrokerKind::Nats, "orders");
-    let (task, payment) = (listen(&mut m, "a", Trigger::on("order").only_if("true")), EventWait::on("payment"));
+    let task = listen(&mut m, "a", Trigger::on("order").only_if("true"));
+    let payment = EventWait::on("payment");
     read_event(&mut m, "order", "1", Some(1));
     let delay = Delay { wait: Millis(10_000), unless: Some((payment.clone(), EventKey(0))), ..Delay::default() };
     match_next(&mut m, vec![(Candidate::Task(task), Match::Delay(Box::new(delay)))]);

@@ -7,7 +7,8 @@ use crate::apply::testing::*;
 
 /// Returns the command that installs a version whose module is the text `module`.
 fn install(version: &str, module: &str) -> EventAction {
-    let (hooks, limits) = (vec![Trigger::on("a.b")], PluginLimits::default());
+    let hooks = vec![Trigger::on("a.b")];
+    let limits = PluginLimits::default();
     let version = PluginVersion { name: version.into(), sha256: module.into(), bytes: 1, hooks, limits };
     EventAction::InstallPlugin { name: "p".into(), version, module: PluginModule(module.into()) }
 }
@@ -48,7 +49,8 @@ fn the_versions_that_were_installed_last_are_kept() {
 
 #[test]
 fn plugins_are_deleted_with_their_namespace() {
-    let (mut m, namespace) = (Machine::new(), || "other".to_owned());
+    let mut m = Machine::new();
+    let namespace = || "other".to_owned();
     m.run(Command::CreateNamespace { namespace: namespace() });
     m.run(Command::EventAction { namespace: namespace(), action: Box::new(install("1", "a")) });
     assert_eq!(m.view().all_named::<PluginModule>(None).unwrap().len(), 1);

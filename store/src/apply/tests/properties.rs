@@ -657,7 +657,8 @@ fn ids_and_keys_of_two_partitions_cannot_collide() {
         });
         rows.collect()
     };
-    let (first_keys, other_keys) = (keys(&first.view()), keys(&other.view()));
+    let first_keys = keys(&first.view());
+    let other_keys = keys(&other.view());
     assert!(first_keys.len() > 10 && first_keys.is_disjoint(&other_keys));
     assert!(first_keys.iter().all(|(_, key)| key[0] == 0) && other_keys.iter().all(|(_, key)| key[0] == 7));
     let other_task = other.view().find_task(&named("every")).unwrap().unwrap();

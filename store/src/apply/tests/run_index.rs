@@ -7,7 +7,8 @@ use crate::apply::testing::*;
 
 /// Lists runs with a page for each, so that every cursor is used.
 fn list(m: &Machine, filter: RunFilter) -> Vec<RunId> {
-    let (mut filter, mut runs) = (RunFilter { namespace: "default".into(), max: 1, ..filter }, Vec::new());
+    let mut filter = RunFilter { namespace: "default".into(), max: 1, ..filter };
+    let mut runs = Vec::new();
     loop {
         let page = m.view().list_runs(&filter).unwrap();
         runs.extend(page.items.into_iter().map(|(run, _)| run.id));
@@ -89,7 +90,8 @@ fn runs_from_before_level_16_are_indexed_in_steps() {
 }
 
 fn list_oldest(m: &Machine, filter: RunFilter) -> Vec<RunId> {
-    let (mut filter, mut runs) = (RunFilter { namespace: "default".into(), max: 1, ..filter }, Vec::new());
+    let mut filter = RunFilter { namespace: "default".into(), max: 1, ..filter };
+    let mut runs = Vec::new();
     loop {
         let page = m.view().list_oldest_runs(&filter).unwrap();
         runs.extend(page.items.into_iter().map(|run| run.id));

@@ -35,7 +35,9 @@ pub(super) fn script_workflows() -> Machine {
     let run = m.trigger("flow");
     let hook = m.get_run(m.ready_attempts()[0]);
     let output = Some(json(json!({"id": 7})));
-    let (result, status, error) = (Outcome::Succeeded, Some(200), String::new());
+    let result = Outcome::Succeeded;
+    let status = Some(200);
+    let error = String::new();
     m.run(Command::Outcomes {
         lines: vec![OutcomeItem {
             run: hook.id,

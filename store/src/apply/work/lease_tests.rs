@@ -240,7 +240,8 @@ fn deadline_ends_an_unclaimed_run() {
 #[test]
 fn retry_waits_for_a_worker_until_the_deadline() {
     let mut m = Machine::new();
-    let (start_by, deadline) = (Some(Millis::from_secs(2)), Some(Millis::from_secs(7)));
+    let start_by = Some(Millis::from_secs(2));
+    let deadline = Some(Millis::from_secs(7));
     m.create("a", TaskSpec { start_by, deadline, ..queue_task() }, None);
     let run = m.trigger("a");
     let (_, token) = lease_of(&m.claim(claim_of("w", None, 1))[0]);
@@ -288,7 +289,8 @@ fn timed_out_attempt_follows_the_retry_policy() {
         m.heartbeat("w", lease_of(&claimed[0]), None);
         m.now = at(11);
         assert!(m.attempt(run, claimed[0].token, AttemptAction::TimeOut { retry_after }));
-        let (run, retry_at) = (m.get_run(run), retry_after.map(|after| m.now.saturating_add(after)));
+        let run = m.get_run(run);
+        let retry_at = retry_after.map(|after| m.now.saturating_add(after));
         assert_eq!((run.state, run.retry_at), (state, retry_at));
         assert_eq!(run.attempts[0].result, AttemptResult::TimedOut);
         assert_eq!(queue(&m).leased, 0);
@@ -305,7 +307,8 @@ fn timeout_error_names_the_deadline_or_the_timeout() {
     ];
     for (level, deadline, error) in cases {
         let mut m = Machine::at_level(level).with_node();
-        let (timeout, deadline) = (Millis::from_secs(10), deadline.map(Millis::from_secs));
+        let timeout = Millis::from_secs(10);
+        let deadline = deadline.map(Millis::from_secs);
         m.create("a", TaskSpec { timeout, deadline, ..queue_task() }, None);
         let run = m.trigger("a");
         let claimed = m.claim(claim_of("w", None, 1));
@@ -440,7 +443,8 @@ fn leases_that_are_renewed_together_end_together() {
         });
         m.run(Command::Beat(Box::new(Beat { worker: worker("w"), lines: lines.collect() })));
         let [Effect::LeasesArmed { position: place, wake_at }] = &m.effects[..] else { panic!("{:?}", m.effects) };
-        let (timer, wake_at) = (Timer::Leases(*place), *wake_at);
+        let timer = Timer::Leases(*place);
+        let wake_at = *wake_at;
         let ending = m.view().lease_timer_runs(TimerKey { wake_at, timer }).unwrap();
         let stored_progress = runs.iter().map(|run| m.get_run(*run).progress());
         (wake_at, ending, stored_progress.collect::<Vec<_>>())

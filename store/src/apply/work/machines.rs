@@ -65,7 +65,8 @@ impl Apply<'_> {
         let mut request = SettleRequest::new(false);
         match (&item.result, run.work_state()) {
             (Completion::Succeeded { output }, state) if state != WorkState::Made => {
-                (request.made, request.output) = (true, output.clone());
+                request.made = true;
+                request.output = output.clone();
             }
             (Completion::Failed { error, .. }, WorkState::InDoubt) => {
                 run.details.error = Some(text::shorten(format!("reported later: {error}"), limits::ERROR_BYTES));

@@ -45,7 +45,8 @@ impl Apply<'_> {
         };
         let mut worker = self.touch_worker(&claim.worker)?;
         self.update_worker(&claim.worker, &mut worker, &claim.about, &claim.queues);
-        let (mut reply, mut expiries) = (ClaimReply::default(), LeaseExpiries::new());
+        let mut reply = ClaimReply::default();
+        let mut expiries = LeaseExpiries::new();
         let id = claim.id.as_deref().unwrap_or_default();
         if let Some(previous) = self.stored_claim(&claim.worker, &worker, id)? {
             reply.runs = self.replay_claim(&previous, &mut expiries)?;
@@ -178,16 +179,20 @@ impl Apply<'_> {
         let id = run.id;
         let token = Token::at(self.next_log_position());
         assert!(token > run.token, "the token of run {id} must increase: it has {} and got {token}", run.token);
-        let (deadline, grace) = (run.ends_by(), claim.about.grace());
+        let deadline = run.ends_by();
+        let grace = claim.about.grace();
         run.details.grace = grace;
         let work = run.work.as_mut().expect("a queued run is for workers");
         let lost_after = self.lost_after(&work.route);
         let period = claim.lease.min(lost_after);
         let times_out = attempt_deadline(self.time.saturating_add(grace), &work.route, deadline);
         let waited_since = if let QueueStage::Waiting { since } = work.stage { since } else { self.time };
-        let (worker, renewed_at, until) = (claim.worker.name.clone(), self.time, self.time);
+        let worker = claim.worker.name.clone();
+        let renewed_at = self.time;
+        let until = self.time;
         // A node's claim always confirms the lease. Otherwise the first heartbeat does, if the claim has not.
-        let (confirmed, progress) = (confirms || work.route.queue.starts_with('@'), None);
+        let confirmed = confirms || work.route.queue.starts_with('@');
+        let progress = None;
         work.stage = QueueStage::Leased(Lease {
             worker,
             period,
@@ -205,7 +210,9 @@ impl Apply<'_> {
             }
             run.details.starts.push(AttemptStart::new(run.attempt, claim.worker.name.clone(), self.time));
         }
-        (run.token, run.owner, run.epoch) = (token, NodeId::default(), 0);
+        run.token = token;
+        run.owner = NodeId::default();
+        run.epoch = 0;
         self.emit_run_changed(&run);
         self.renew_lease(&mut run, expiries);
         LeasedRun { run: id, token, task: run.task, version: run.version }
@@ -233,7 +240,8 @@ impl Apply<'_> {
         }
         let Some(QueueStage::Leased(lease)) = run.work.as_mut().map(|work| &mut work.stage) else { return };
         lease.end_by(deadline);
-        let (until, worker) = (lease.until, lease.worker.clone());
+        let until = lease.until;
+        let worker = lease.worker.clone();
         let namespace = run.work.as_ref().map(|work| work.route.namespace.clone()).unwrap_or_default();
         self.arm_leases([(until, vec![run.id])].into());
         schema::put_live_run(self.overlay, run);
@@ -452,8 +460,8 @@ impl Apply<'_> {
                     let text = text.as_deref().map(|text| Json::from_value(&text.into()));
                     text.inspect(|text| schema::put_run_blob(self.overlay, run.id, kind, text)).is_some()
                 };
-                let (has_stack, has_output_tail) =
-                    (store(RunBlob::Stack, &item.stack), store(RunBlob::OutputTail, &item.output_tail));
+                let has_stack = store(RunBlob::Stack, &item.stack);
+                let has_output_tail = store(RunBlob::OutputTail, &item.output_tail);
                 run.details.has_stack |= has_stack;
                 run.details.has_output_tail |= has_output_tail;
                 // A function that cannot read its payload has not reached its stored steps.

@@ -247,7 +247,8 @@ fn weak_after_of_the_queue_decides_when_claims_are_capped() {
 fn claims_respect_the_pause_concurrency_and_rate_of_a_queue() {
     let (mut m, _) = machine_with_runs(9);
     let set = |m: &mut Machine, settings| {
-        let (namespace, queue) = ("default".into(), "mail".into());
+        let namespace = "default".into();
+        let queue = "mail".into();
         assert_eq!(m.run(Command::PutQueue { namespace, queue, settings }), Reply::Done);
     };
     set(&mut m, QueueSettings { paused: true, ..Default::default() });

@@ -95,7 +95,8 @@ mod tests {
     }
 
     fn refuse_as_node(m: &mut Machine, node: u64, held: (RunId, Token)) -> CompleteReply {
-        let (error, retry) = (format!("not on node {node}"), RetryAsked::Elsewhere);
+        let error = format!("not on node {node}");
+        let retry = RetryAsked::Elsewhere;
         m.complete(&format!("node-{node}"), held, Completion::Failed { error, retry, prepared: Some(Outcome::Failed) })
     }
 

@@ -97,9 +97,10 @@ impl Apply<'_> {
         }
         if !recent_queues.is_empty() {
             row.about.queues.extend(recent_queues.iter().map(|(queue, _)| queue.clone()));
-            let (lost_after, weak_after) = (row.lost_after(), row.weak_after());
-            (row.lost_after, row.weak_after) =
-                (Trailing(Some(Box::new(lost_after))), Trailing(Some(Box::new(weak_after))));
+            let lost_after = row.lost_after();
+            let weak_after = row.weak_after();
+            row.lost_after = Trailing(Some(Box::new(lost_after)));
+            row.weak_after = Trailing(Some(Box::new(weak_after)));
             row.other_queues = Trailing(Some(Box::new(recent_queues)));
         }
     }

@@ -21,9 +21,13 @@ impl Apply<'_> {
 
     /// Visits the next live runs, until it has read about `max_rows` rows. Replies with the number of runs.
     pub fn index_approvals(&mut self, after: RunId, max_rows: u32) -> ApplyResult {
-        let (mut last, mut rows, mut done) = (None, 0, 0);
+        let mut last = None;
+        let mut rows = 0;
+        let mut done = 0;
         for id in self.live_run_ids(after, max_rows as usize)? {
-            (last, rows, done) = (Some(id), rows + 1, done + 1);
+            last = Some(id);
+            rows = rows + 1;
+            done = done + 1;
             if let Some(run) = schema::workflow_run(&self.read(), id)? {
                 for step in run.active.iter() {
                     rows += 1;
@@ -48,14 +52,20 @@ impl Driver<'_, '_> {
         if !self.has(Rule::ApprovalEvents) || !self.apply.is_listened_for(&self.run.context.namespace, kind)? {
             return Ok(());
         }
-        let (definition, id, mut approval) = (self.definition(step)?, self.run.id, ApprovalView::default());
-        (approval.task, approval.run, approval.step) = (self.run.context.name.clone(), id, definition.name.clone());
-        (approval.since, approval.until) = (self.apply.time, row.until);
+        let definition = self.definition(step)?;
+        let id = self.run.id;
+        let mut approval = ApprovalView::default();
+        approval.task = self.run.context.name.clone();
+        approval.run = id;
+        approval.step = definition.name.clone();
+        approval.since = self.apply.time;
+        approval.until = row.until;
         approval.prompt = definition.signal().and_then(|signal| signal.prompt.clone());
         let data = schema::step_value(&self.apply.read(), id, StepKey::whole(step), schema::StepValue::Input)?;
         approval.data = self.or_workflow_payload(data)?.filter(|data| data.len() <= limits::SIGNAL_BYTES);
         let about = self.step_id(self.run.context.task, StepKey::whole(step), 0, None)?;
-        let (run, context) = (schema::live_run(&self.apply.read(), id)?, &self.run.context);
+        let run = schema::live_run(&self.apply.read(), id)?;
+        let context = &self.run.context;
         self.apply.announce(
             &context.namespace,
             kind,

@@ -42,10 +42,13 @@ impl Apply<'_> {
         if self.level().has(Rule::WorkRecords) {
             let payload = lookups::workflow_payload(&self.read(), run.id, run.version())?;
             let own = &mut run.recovery;
-            (own.first, own.payload, own.options) =
-                (Some(run.id), EventKey::of(payload.as_ref()), start.options.clone());
-            (own.newest_before, own.late) = (start.newest_before, start.late.filter(|_| run.events.first.is_some()));
-            (run.newest_in_parents, run.follows_undo) = (start.newest_in_parents, start.newest_in_parents.is_some());
+            own.first = Some(run.id);
+            own.payload = EventKey::of(payload.as_ref());
+            own.options = start.options.clone();
+            own.newest_before = start.newest_before;
+            own.late = start.late.filter(|_| run.events.first.is_some());
+            run.newest_in_parents = start.newest_in_parents;
+            run.follows_undo = start.newest_in_parents.is_some();
             retried.map_or(Ok(()), |retried| Chains(&self.read()).continue_chain(run, retried, self.level()))?;
         }
         Ok(())
@@ -76,7 +79,8 @@ impl Driver<'_, '_> {
 
     /// See [`Self::carry_step`].
     pub fn carry_record(&mut self, step: u32, position: u32) -> StoreResult<Option<u32>> {
-        let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);
+        let key = StepKey::whole(step);
+        let mut row = self.row(StepKey::whole(step))?;
         let is_copied = row.kept && row.stage.state() != StepState::Skipped;
         if is_copied && row.items.is_none() {
             return Ok(None);
@@ -106,7 +110,8 @@ impl Driver<'_, '_> {
             self.adopt((source.id, from), found, (key, &mut row))?;
             self.run.kept += u32::from(row.record.stands && !row.history.undoes_first);
         } else if found.row.is_worth_carrying(&definition, self.apply.level()) {
-            let (to, mut item) = (StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items), StepRow::default());
+            let to = StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items);
+            let mut item = StepRow::default();
             let value = self.item_value(source.id, from)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
             self.adopt((source.id, from), found, (to, &mut item))?;
@@ -138,7 +143,8 @@ impl Driver<'_, '_> {
     ) -> StoreResult<()> {
         let (undo, task_run, sent) = Chains(&self.apply.read()).undo_of(source, StepKey::whole(earlier))?;
         if undo.state != WorkState::Made && self.run.chain.is_none_or(|chain| !chain.seals) {
-            (row.history.undo, row.record.undo_run) = (undo, task_run);
+            row.history.undo = undo;
+            row.record.undo_run = task_run;
             sent.iter().for_each(|sent| self.put_value(StepKey::undo(step), StepValue::Sent, sent));
         }
         row.work.run = whole.work.run;
@@ -181,8 +187,11 @@ impl Driver<'_, '_> {
         }
         self.run.recovery.undoes_first |= history.undoes_first;
         add_events(&mut row.events, if record.stands { &events } else { &[] });
-        (history.newest_before, history.is_unneeded) = (row.history.newest_before, row.history.is_unneeded);
-        (row.record, row.work, row.history) = (record, work, history);
+        history.newest_before = row.history.newest_before;
+        history.is_unneeded = row.history.is_unneeded;
+        row.record = record;
+        row.work = work;
+        row.history = history;
         Ok(())
     }
 
@@ -230,7 +239,8 @@ impl Driver<'_, '_> {
 
     /// Gives an item the record of a carried item with the same value, if there is one.
     pub fn find_carried_item(&mut self, key: StepKey, item: &mut StepRow) -> StoreResult<()> {
-        let (id, value) = (self.run.id, self.item_value(self.run.id, key)?);
+        let id = self.run.id;
+        let value = self.item_value(self.run.id, key)?;
         let Some(from) = schema::carried_item(&self.apply.read(), id, key.step, &value)? else { return Ok(()) };
         let carried = self.row(from)?;
         self.copy_output(id, (from, &carried), key)?;
@@ -241,7 +251,9 @@ impl Driver<'_, '_> {
         {
             self.put_value(key, StepValue::Sent, &sent);
         }
-        (item.record, item.work, item.history) = (carried.record, carried.work, carried.history);
+        item.record = carried.record;
+        item.work = carried.work;
+        item.history = carried.history;
         Ok(())
     }
 }

@@ -254,7 +254,8 @@ impl Driver<'_, '_> {
     ) -> StoreResult<Option<WorkflowRun>> {
         self.release_child(row.record.latest.filter(|_| row.record.holds_latest))?;
         let child = if result.is_workflow { self.hold_child(result.run)? } else { None };
-        (row.record.latest, row.record.holds_latest) = (Some(result.run), child.is_some());
+        row.record.latest = Some(result.run);
+        row.record.holds_latest = child.is_some();
         let Some(child) = child else { return Ok(None) };
         add_events(&mut row.events, &child.events.taken);
         add_events(&mut self.run.events.taken, &child.events.taken);
@@ -264,7 +265,8 @@ impl Driver<'_, '_> {
             && !child.has_undos
             && !(child.has_records() && child.failed_undos > 0)
         {
-            (result.state, result.detail) = (StepState::Succeeded, String::new());
+            result.state = StepState::Succeeded;
+            result.detail = String::new();
         }
         Ok(Some(child))
     }

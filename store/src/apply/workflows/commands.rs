@@ -13,7 +13,8 @@ use crate::schema::{self, GraphId, StepValue};
 
 impl Apply<'_> {
     pub fn handle_workflow_command(&mut self, command: &WorkflowCommand) -> ApplyResult {
-        let (namespace, id) = (command.namespace.as_str(), command.run);
+        let namespace = command.namespace.as_str();
+        let id = command.run;
         match &command.action {
             WorkflowAction::Pause => self.set_run_paused(namespace, id, true),
             WorkflowAction::Resume => self.set_run_paused(namespace, id, false),
@@ -136,7 +137,10 @@ impl Apply<'_> {
                     }
                     comment.clone_into(&mut row.comment);
                 }
-                Err(reason) => (row.is_rejected, row.detail) = (true, reason.to_owned()),
+                Err(reason) => {
+                    row.is_rejected = true;
+                    row.detail = reason.to_owned();
+                }
             }
             schema::put_step_row(self.overlay, id, key, &row);
             self.notify(id, Notice::Signalled(step));

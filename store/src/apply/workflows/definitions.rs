@@ -65,7 +65,8 @@ impl Apply<'_> {
 
     /// Returns the names of the tasks that a task triggers, as steps or as successors.
     fn triggered_by(&self, task: &TaskState) -> StoreResult<BTreeSet<String>> {
-        let (read, mut names) = (self.read(), BTreeSet::new());
+        let read = self.read();
+        let mut names = BTreeSet::new();
         if task.flow.as_ref().is_some_and(|flow| flow.is_workflow) {
             names = schema::graph_calls(&read, (task.id, task.version))?;
         }

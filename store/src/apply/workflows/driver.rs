@@ -62,7 +62,8 @@ impl<'d, 'a> Driver<'d, 'a> {
         let needed_evaluation = self.run.needs_evaluation();
         notices.into_iter().try_for_each(|notice| self.handle(notice))?;
         self.is_paused = self.run.paused || self.has_paused_ancestor()?;
-        let (mut work, mut has_more) = (0, self.run.phase < Phase::Done);
+        let mut work = 0;
+        let mut has_more = self.run.phase < Phase::Done;
         while has_more && work < max_work && self.apply.positions_allocated() < MAX_POSITIONS {
             let bytes = self.apply.overlay.bytes();
             has_more = self.work_once()? && self.run.phase < Phase::Done;
@@ -84,7 +85,10 @@ impl<'d, 'a> Driver<'d, 'a> {
             _ if self.run.phase >= Phase::Done => {}
             Notice::Wake | Notice::RetriedAlone | Notice::JournalDue | Notice::CallEnded { .. } => {}
             // A timer that was armed under the earlier token is stale.
-            Notice::Started(token) => (self.run.token, self.run.wake_at) = (Some(token), None),
+            Notice::Started(token) => {
+                self.run.token = Some(token);
+                self.run.wake_at = None;
+            }
             Notice::Cancel { stop_by } => {
                 self.run.recovery.is_cancelled = self.run.has_records();
                 self.cancel(stop_by, WorkflowRun::CANCELLED);
@@ -186,7 +190,8 @@ impl<'d, 'a> Driver<'d, 'a> {
         };
         let wake_at = if has_more { Some(now) } else { next.map(|at| at.max(now)) };
         if let Some(wake_at) = wake_at.filter(|at| *at == now || Some(*at) != self.run.wake_at) {
-            let (run, token) = (self.run.id, self.run.token.unwrap_or_default());
+            let run = self.run.id;
+            let token = self.run.token.unwrap_or_default();
             schema::put_retry_timer(self.apply.overlay, wake_at, run, token);
             self.apply.emit(Effect::RunTimerArmed { run, token, wake_at });
         }

@@ -78,7 +78,8 @@ impl Apply<'_> {
     /// Returns what the child workflows of a version wait for, directly or through theirs.
     fn waits_of_children(&self, namespace: &str, graph: GraphId) -> StoreResult<Vec<EventWait>> {
         let read = self.read();
-        let (mut waits, mut seen) = (Vec::<EventWait>::new(), BTreeSet::new());
+        let mut waits = Vec::<EventWait>::new();
+        let mut seen = BTreeSet::new();
         let mut to_visit = VecDeque::from_iter(schema::graph_calls(&read, graph)?);
         while let Some(name) = to_visit.pop_front().filter(|_| seen.len() < MAX_TASKS_SEARCHED) {
             if !seen.insert(name.clone()) {
@@ -112,7 +113,8 @@ impl Apply<'_> {
             waits.extend(definition.event().map(|event| (*step, event.clone())));
         }
         for (step, event) in waits.into_iter().chain((run.graph.all_steps..).zip(run.events.of_children.clone())) {
-            let (namespace, interest) = (&run.context.namespace, wait_of(run, step, None));
+            let namespace = &run.context.namespace;
+            let interest = wait_of(run, step, None);
             if is_interested {
                 self.add_wait(namespace, &event, interest)?;
             } else {
@@ -149,7 +151,8 @@ impl Driver<'_, '_> {
     pub fn await_event(&mut self, step: u32, row: &StepRow, key: EventKey, other: Option<EventKey>) -> StoreResult<()> {
         let definition = self.definition(step)?;
         let Some(event) = definition.event() else { return Ok(()) };
-        let (namespace, listener) = (&self.run.context.namespace, ListenerId::of(event));
+        let namespace = &self.run.context.namespace;
+        let listener = ListenerId::of(event);
         let taken = [&row.events[..], &self.run.events.taken_before, &self.run.recovery.spent_events].concat();
         let mut found = Vec::new();
         for key in other.filter(|_| self.has(Rule::NumericEventKeys)).into_iter().chain([key]) {
@@ -197,7 +200,8 @@ impl Driver<'_, '_> {
         if !may_be_late {
             return self.end(key, row, StepState::Failed, why);
         }
-        (row.detail, row.finished_at) = (why, Some(self.apply.time));
+        row.detail = why;
+        row.finished_at = Some(self.apply.time);
         self.set_timer(key, &mut row, self.run.cleanup_by);
         self.put_row(key, &row);
         self.run.evaluating.insert(key.step);

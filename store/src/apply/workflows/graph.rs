@@ -68,7 +68,8 @@ impl Driver<'_, '_> {
         }
         self.stop_awaiting_event(key.step, &row)?;
         self.set_timer(key, &mut row, None);
-        (row.finished_at, row.detail) = (Some(self.apply.time), text::shorten(detail.into(), limits::ERROR_BYTES));
+        row.finished_at = Some(self.apply.time);
+        row.detail = text::shorten(detail.into(), limits::ERROR_BYTES);
         self.set_stage(key, &mut row, StepStage::Ended(state));
         let step = key.step;
         if self.has(Rule::RetryChains) {
@@ -148,7 +149,8 @@ impl Driver<'_, '_> {
             && self.run.outcome == Some(RunState::Cancelled)
             && self.has(Rule::CompleteUndos);
         if matches!(self.run.outcome, None | Some(RunState::Succeeded)) || fails_cleanup {
-            (self.run.outcome, self.run.error) = (Some(RunState::Failed), text::shorten(error, limits::ERROR_BYTES));
+            self.run.outcome = Some(RunState::Failed);
+            self.run.error = text::shorten(error, limits::ERROR_BYTES);
         }
     }
 
@@ -224,7 +226,8 @@ impl Driver<'_, '_> {
                 self.run.ready.insert(step, priority);
             }
             Verdict::Skip(why) => {
-                (row.kept, self.run.kept) = (is_keeping, self.run.kept + u32::from(is_keeping));
+                row.kept = is_keeping;
+                self.run.kept = self.run.kept + u32::from(is_keeping);
                 return self.end(key, row, StepState::Skipped, why);
             }
             Verdict::Block(why) => return self.end(key, row, StepState::Blocked, why),

@@ -137,7 +137,8 @@ impl Driver<'_, '_> {
 
     /// Counts an item that has ended into its step.
     pub fn on_item_ended(&mut self, step: u32, item: u32, ended: &StepRow) -> StoreResult<()> {
-        let (key, state) = (StepKey::whole(step), ended.stage.state());
+        let key = StepKey::whole(step);
+        let state = ended.stage.state();
         let mut row = self.row(key)?;
         let items = row.items.get_or_insert_default();
         self.run.permits -= u32::from(items.counts.running > 1);
@@ -151,7 +152,8 @@ impl Driver<'_, '_> {
         row.history.is_stale |= ended.history.is_stale;
         row.history.is_dependent |= ended.history.is_dependent;
         if state == StepState::Succeeded && ended.work.since >= row.work.since {
-            (row.work.since, row.work.run) = (ended.work.since, ended.work.run);
+            row.work.since = ended.work.since;
+            row.work.run = ended.work.run;
         }
         add_events(&mut row.events, &ended.events);
         if state == StepState::Failed && row.detail.is_empty() {

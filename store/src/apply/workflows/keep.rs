@@ -15,11 +15,14 @@ impl Driver<'_, '_> {
     /// See [`Self::keep_step`].
     pub fn copy_if_alike(&mut self, step: u32) -> StoreResult<()> {
         let Some((source, earlier, old)) = self.earlier_step(step)? else { return Ok(()) };
-        let (key, from) = (StepKey::whole(step), StepKey::whole(earlier));
-        let (mut row, result) = (self.row(key)?, schema::step_row(&self.apply.read(), source.id, from)?);
+        let key = StepKey::whole(step);
+        let from = StepKey::whole(earlier);
+        let mut row = self.row(key)?;
+        let result = schema::step_row(&self.apply.read(), source.id, from)?;
         let has_undone_items = old.for_each.is_some()
             && schema::step_row(&self.apply.read(), source.id, from.own_undo())? != StepRow::default();
-        let (definition, found) = (self.definition(step)?, Earlier { run: &source, step: &old, row: &result });
+        let definition = self.definition(step)?;
+        let found = Earlier { run: &source, step: &old, row: &result };
         if row.is_rejected
             || has_undone_items
             || !self.run.ends_alike(definition.numbered(step), found, self.apply.level())
@@ -28,7 +31,8 @@ impl Driver<'_, '_> {
         }
         let copied = row.items.map_or(0, |items| items.started);
         if result.items.is_some_and(|items| copied < items.started) {
-            let (from, to) = (StepKey::item(earlier, copied), StepKey::item(step, copied));
+            let from = StepKey::item(earlier, copied);
+            let to = StepKey::item(step, copied);
             let item = schema::step_row(&self.apply.read(), source.id, from)?;
             let item = self.copy_row((&source, &old), (from, item), to)?.unwrap_or_default();
             self.put_row(to, &item);
@@ -39,7 +43,8 @@ impl Driver<'_, '_> {
         }
         let Some(mut copy) = self.copy_row((&source, &old), (from, result), key)? else { return Ok(()) };
         sometimes!(StepKept);
-        (self.run.kept, copy.history.newest_before) = (self.run.kept + 1, row.history.newest_before);
+        self.run.kept = self.run.kept + 1;
+        copy.history.newest_before = row.history.newest_before;
         if (copy.items.is_some() || old.signal().is_some())
             && let Some(input) = schema::step_value(&self.apply.read(), source.id, from, StepValue::Input)?
         {

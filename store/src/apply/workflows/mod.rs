@@ -120,7 +120,8 @@ impl Apply<'_> {
             ..WorkflowRun::new(run.id, context, graph)
         };
         if workflow.retry.is_some() {
-            (workflow.phase, workflow.changed) = (Phase::Keeping, workflow.ready.iter().collect());
+            workflow.phase = Phase::Keeping;
+            workflow.changed = workflow.ready.iter().collect();
             self.notify(run.id, Notice::Wake);
         }
         if self.level().has(Rule::RetryChains) {

@@ -39,7 +39,8 @@ impl Driver<'_, '_> {
             Phase::Undo(None) if self.run.recovery.undoes_first => self.end_first_undos(),
             Phase::Undo(None) if self.run.only_undoes() => self.finish()?,
             Phase::Undo(None) => {
-                (self.run.phase, self.run.ready) = (Phase::Finally, self.run.graph.finally_roots.clone());
+                self.run.phase = Phase::Finally;
+                self.run.ready = self.run.graph.finally_roots.clone();
                 self.limit_cleanup();
             }
             Phase::Finally => self.finish()?,
@@ -50,7 +51,9 @@ impl Driver<'_, '_> {
 
     /// Lets the steps start, if the undos that had to come first have succeeded.
     fn end_first_undos(&mut self) {
-        (self.run.phase, self.run.cleanup_by, self.run.recovery.undoes_first) = (Phase::Steps, None, false);
+        self.run.phase = Phase::Steps;
+        self.run.cleanup_by = None;
+        self.run.recovery.undoes_first = false;
         if self.run.recovery.is_cancelled {
             self.cancel(None, WorkflowRun::CANCELLED);
         } else if self.run.failed_undos > 0 {
@@ -62,7 +65,8 @@ impl Driver<'_, '_> {
     /// Decides the outcome of the steps, and lists the undos unless they have succeeded.
     pub fn begin_undo(&mut self) {
         let has_succeeded = *self.run.outcome.get_or_insert(RunState::Succeeded) == RunState::Succeeded;
-        (self.run.phase, self.run.stop_by) = (Phase::Undo(self.run.graph.first_undo.filter(|_| !has_succeeded)), None);
+        self.run.phase = Phase::Undo(self.run.graph.first_undo.filter(|_| !has_succeeded));
+        self.run.stop_by = None;
         self.run.recovery.undoes_first = false;
         self.run.has_succeeded_steps = has_succeeded && self.run.ancestors.is_empty() && self.has(Rule::SuccessesStay);
         self.run.has_undos &= has_succeeded || self.run.failed_undos > 0;
@@ -94,7 +98,9 @@ impl Driver<'_, '_> {
         // Force may have cut the undos short.
         self.run.has_undos |=
             self.has(Rule::CompleteUndos) && self.run.forced && matches!(self.run.phase, Phase::Undo(_));
-        (self.run.phase, self.run.paused, self.run.undoing) = (Phase::Done, false, None);
+        self.run.phase = Phase::Done;
+        self.run.paused = false;
+        self.run.undoing = None;
         self.release_retry_source()?;
         self.apply.set_interests(&self.run, false)?;
         self.keep_events_for_retry()?;
@@ -114,7 +120,8 @@ impl Driver<'_, '_> {
         let Some(mut run) = schema::live_run(&self.apply.read(), self.run.id)? else {
             return self.apply.show_unsettled(&self.run, owes_undo);
         };
-        (run.details.in_doubt, run.details.owes_undo) = (self.run.recovery.in_doubt, owes_undo);
+        run.details.in_doubt = self.run.recovery.in_doubt;
+        run.details.owes_undo = owes_undo;
         let result = match state {
             RunState::Succeeded => AttemptResult::Succeeded,
             RunState::Cancelled => AttemptResult::Cancelled,

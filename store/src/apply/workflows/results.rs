@@ -32,7 +32,8 @@ impl Driver<'_, '_> {
             && !self.run.is_stopping()
             && let Some(holder) = self.replacement_of(result.run)?
         {
-            (row.run, row.record.is_shared) = (Some(holder), self.has(Rule::RetryChains));
+            row.run = Some(holder);
+            row.record.is_shared = self.has(Rule::RetryChains);
             self.set_stage(key, &mut row, StepStage::Deduplicated);
             return self.wait_for_holder(key, row, holder);
         }
@@ -64,7 +65,8 @@ impl Driver<'_, '_> {
         // Only a timeout leaves a detail in a step that is still running.
         let timeout = std::mem::take(&mut row.detail);
         if !timeout.is_empty() && result.state == StepState::Cancelled {
-            (result.state, result.detail) = (StepState::Failed, timeout);
+            result.state = StepState::Failed;
+            result.detail = timeout;
         }
         if !self.has(Rule::RetryChains) {
             return self.end(key, row, result.state, result.detail);
@@ -114,7 +116,8 @@ impl Driver<'_, '_> {
             }
             (StepState::Failed, Some(retry)) if may_go_on && row.rounds + 1 < retry.max_attempts => {
                 row.rounds += 1;
-                let (delay, why) = (back_off(retry, row.rounds), format!("its run failed: {}", result.detail));
+                let delay = back_off(retry, row.rounds);
+                let why = format!("its run failed: {}", result.detail);
                 return self.delay(key, row, delay, why);
             }
             _ => {}
@@ -130,7 +133,8 @@ impl Driver<'_, '_> {
 
     /// Ends a step with `repeat` after the leader has evaluated `until`, or arranges its next round.
     pub fn on_round_checked(&mut self, step: u32, rounds: u32, result: Result<bool, String>) -> StoreResult<()> {
-        let (key, definition) = (StepKey::whole(step), self.definition(step)?);
+        let key = StepKey::whole(step);
+        let definition = self.definition(step)?;
         let row = self.row(key)?;
         let is_current = row.stage == StepStage::CheckingRound && row.rounds == rounds;
         let Some(repeat) = definition.action.repeat.as_ref().filter(|_| is_current) else { return Ok(()) };

@@ -62,7 +62,9 @@ impl Apply<'_> {
             return invalid("from", message);
         }
         if retry.only_undoes {
-            (policy.dedup, policy.deadline, policy.start_by) = (None, None, None);
+            policy.dedup = None;
+            policy.deadline = None;
+            policy.start_by = None;
         }
         let (from, mut options) = self.resolve_request((task.id, version), retry)?;
         options.is_fork = run.details.retried_as.is_some();
@@ -132,7 +134,8 @@ impl Apply<'_> {
         if schema::finished_run(&self.read(), retry)?.is_some_and(|retry| retry.state == RunState::Succeeded) {
             return Ok(());
         }
-        let (id, newest) = (run.id, self.newest_retry(retry)?.0);
+        let id = run.id;
+        let newest = self.newest_retry(retry)?.0;
         let message = format!(
             "the retries of run {id} may have undone its results; retry run {newest}, or use force without `from` to run \
              every step again"
@@ -142,7 +145,8 @@ impl Apply<'_> {
 
     /// Rejects the retry of a run in a state that the request does not fit.
     fn check_retry_state(&self, run: &Run, state: &WorkflowRun, retry: &RetrySteps) -> ApplyResult<()> {
-        let (id, read) = (run.id, self.read());
+        let id = run.id;
+        let read = self.read();
         let chains = self.level().has(Rule::WorkRecords).then_some(Chains(&read));
         if retry.only_undoes && (run.state == RunState::Succeeded || !state.may_have_undos()) {
             let left = chains.filter(|_| run.state != RunState::Succeeded).map(|it| it.unsettled(state, usize::MAX));
@@ -178,7 +182,8 @@ impl Apply<'_> {
     /// forget: work in doubt, an owed undo or a rejection.
     fn unsettled_end(&self, run: &Run) -> ApplyResult<Option<RunId>> {
         let read = self.read();
-        let (chains, (id, _)) = (Chains(&read), self.newest_retry(run.id)?);
+        let chains = Chains(&read);
+        let (id, _) = self.newest_retry(run.id)?;
         let Some(newest) = chains.workflow(id)? else { return Ok(None) };
         let has_doubts =
             if newest.phase < Phase::Done { !newest.recovery.doubtful.is_empty() } else { chains.doubts(&newest)? > 0 };

@@ -19,7 +19,8 @@ impl Apply<'_> {
     pub(super) fn settle(&mut self, namespace: &str, id: RunId, request: &SettleRequest) -> ApplyResult {
         let (run, _) = self.existing_run(namespace, id)?;
         Self::check_not_erased(&run)?;
-        let (top, (newest, _)) = (Chains(&self.read()).top(&run)?, self.newest_retry(id)?);
+        let top = Chains(&self.read()).top(&run)?;
+        let (newest, _) = self.newest_retry(id)?;
         if newest != id {
             return reject(Code::AlreadyRetried, format!("run {id} was retried as run {newest}; settle that one"));
         }
@@ -203,7 +204,8 @@ impl Apply<'_> {
                 }
             }
         }
-        (run.has_undos, run.recovery.doubtful) = (has_undos, (0..run.graph.steps).collect());
+        run.has_undos = has_undos;
+        run.recovery.doubtful = (0..run.graph.steps).collect();
         self.count_doubts(&mut run)?;
         schema::put_workflow_run(self.overlay, &run);
         let owes_undo = Chains(&self.read()).unsettled(&run, usize::MAX)?.iter().any(|piece| piece.undo);
@@ -212,7 +214,8 @@ impl Apply<'_> {
 
     /// Counts the work in doubt of a run that has ended. The caller writes the run.
     pub(super) fn count_doubts(&self, run: &mut WorkflowRun) -> StoreResult<()> {
-        let (mut doubtful, mut in_doubt) = (StepSet::default(), 0);
+        let mut doubtful = StepSet::default();
+        let mut in_doubt = 0;
         for step in run.recovery.doubtful.iter() {
             let count = Chains(&self.read()).doubts_of(run, step)?;
             if count > 0 {
@@ -220,7 +223,8 @@ impl Apply<'_> {
             }
             in_doubt += count;
         }
-        (run.recovery.doubtful, run.recovery.in_doubt) = (doubtful, in_doubt);
+        run.recovery.doubtful = doubtful;
+        run.recovery.in_doubt = in_doubt;
         Ok(())
     }
 
@@ -229,7 +233,8 @@ impl Apply<'_> {
         let mut run = schema::required_finished_run(&self.read(), state.id)?;
         if (run.details.in_doubt, run.details.owes_undo) != (state.recovery.in_doubt, owes_undo) {
             self.list_unsettled(&run, &state.context.namespace, false);
-            (run.details.in_doubt, run.details.owes_undo) = (state.recovery.in_doubt, owes_undo);
+            run.details.in_doubt = state.recovery.in_doubt;
+            run.details.owes_undo = owes_undo;
             self.list_unsettled(&run, &state.context.namespace, true);
             schema::put_finished_run(self.overlay, &run);
         }

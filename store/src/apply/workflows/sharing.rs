@@ -71,7 +71,9 @@ impl Driver<'_, '_> {
             }
             let mut step = schema::step_row(&self.apply.read(), id, to)?;
             if step.record.is_shared {
-                (step.record.is_shared, step.record.dedup, run.has_undos) = (false, row.record.dedup.clone(), true);
+                step.record.is_shared = false;
+                step.record.dedup = row.record.dedup.clone();
+                run.has_undos = true;
                 schema::put_step_row(self.apply.overlay, id, to, &step);
                 schema::put_workflow_run(self.apply.overlay, &run);
             }

@@ -37,7 +37,8 @@ impl Driver<'_, '_> {
         assert!(row.stage == StepStage::Waiting, "{key:?} of run {} starts twice: it is {:?}", self.run.id, row.stage);
         self.run.active.insert(key.step);
         self.run.permits += 1;
-        let (definition, is_undo) = (self.definition(key.step)?, key.is_undo());
+        let definition = self.definition(key.step)?;
+        let is_undo = key.is_undo();
         if self.end_if_replaced(key, &row)? {
             return Ok(());
         }
@@ -107,11 +108,14 @@ impl Driver<'_, '_> {
             self.release_payload(key, &row, action);
         }
         if row.stage == StepStage::Delayed {
-            (row.detail, row.output_bytes) = (String::new(), 0);
+            row.detail = String::new();
+            row.output_bytes = 0;
             self.remove_owned_run(row.run.filter(|_| row.owns_run))?;
         }
-        (row.run, row.owns_run) = (run, action.spec().is_some());
-        (row.work, row.history.is_repeated) = (started, false);
+        row.run = run;
+        row.owns_run = action.spec().is_some();
+        row.work = started;
+        row.history.is_repeated = false;
         if self.run.has_records() && !(key.is_undo() || row.history.is_resent || row.record.stands) {
             row.record.made_by = None;
         }
@@ -120,7 +124,9 @@ impl Driver<'_, '_> {
 
     /// Returns the payload of a step, an item or an undo, unless it is this run's.
     fn payload_of(&self, key: StepKey, row: &StepRow, action: &Action) -> StoreResult<Option<Json>> {
-        let (read, id, is_stored) = (self.apply.read(), self.run.id, sends_stored_input(key, row));
+        let read = self.apply.read();
+        let id = self.run.id;
+        let is_stored = sends_stored_input(key, row);
         if is_stored && let Some(sent) = schema::step_value(&read, id, key, StepValue::Sent)? {
             return Ok(Some(sent));
         }

@@ -26,14 +26,17 @@ impl Driver<'_, '_> {
             return;
         }
         sometimes!(WorkflowCancelled);
-        (self.run.outcome, self.run.error) = (Some(RunState::Cancelled), reason.to_owned());
-        (self.run.phase, self.run.stop_by) = (Phase::Steps, stop_by);
+        self.run.outcome = Some(RunState::Cancelled);
+        self.run.error = reason.to_owned();
+        self.run.phase = Phase::Steps;
+        self.run.stop_by = stop_by;
         self.stop(StepState::Cancelled);
     }
 
     /// Stops the run like a cancel. From level 17 on that is a failure, and an earlier failure stays in its error.
     pub fn pass_deadline(&mut self) {
-        let (was_stopping, earlier) = (self.run.is_stopping(), self.run.error.clone());
+        let was_stopping = self.run.is_stopping();
+        let earlier = self.run.error.clone();
         self.cancel(None, "the run's deadline passed");
         if self.has(Rule::StepDeadlines) && !was_stopping {
             let error =
@@ -45,7 +48,10 @@ impl Driver<'_, '_> {
 
     /// Stops everything, because the run itself has been ended.
     pub fn force(&mut self) {
-        (self.run.forced, self.run.paused, self.run.stop_by, self.run.deadline) = (true, false, None, None);
+        self.run.forced = true;
+        self.run.paused = false;
+        self.run.stop_by = None;
+        self.run.deadline = None;
         self.run.outcome = Some(RunState::Cancelled);
         if matches!(self.run.phase, Phase::Keeping | Phase::Output) {
             self.run.phase = Phase::Steps;
@@ -60,14 +66,16 @@ impl Driver<'_, '_> {
         for set in [&mut self.run.ended, &mut self.run.changed, &mut self.run.evaluating, &mut self.run.held_back] {
             *set = StepSet::default();
         }
-        (self.run.counting, self.run.sweep) = (None, Some((0, 0)));
+        self.run.counting = None;
+        self.run.sweep = Some((0, 0));
     }
 
     /// Visits the first active step or item from this position on.
     pub fn sweep(&mut self, (from, item): (u32, u32)) -> StoreResult<()> {
         self.run.sweep = None;
         let Some(step) = self.run.active.first_from(from) else { return Ok(()) };
-        let (key, item) = (self.run.active_key(step), if step == from { item } else { 0 });
+        let key = self.run.active_key(step);
+        let item = if step == from { item } else { 0 };
         let items = self.row(key)?.items.filter(|items| items.counts.running > 0 && item < items.started);
         let (key, next) =
             if items.is_some() { (StepKey::item(step, item), (step, item + 1)) } else { (key, (step + 1, 0)) };
@@ -112,7 +120,8 @@ impl Driver<'_, '_> {
     /// From level 17 on, an attempt gets time to end: a webhook's answer says whether it had its effect, and no undo or
     /// `finally` step may overtake a worker, nor may a run that waits for this one.
     pub fn stop_run(&mut self, key: StepKey, mut row: StepRow, id: RunId) -> StoreResult<()> {
-        let (now, graph) = (self.apply.time, &self.run.graph);
+        let now = self.apply.time;
+        let graph = &self.run.graph;
         let mut grace = self.run.stop_by.map_or(Millis(0), |stop_by| stop_by.since(now));
         let mut is_forced = self.run.forced || self.is_out_of_time();
         let has_cleanup = graph.first_undo.is_some() || graph.all_steps > graph.steps || !self.run.ancestors.is_empty();

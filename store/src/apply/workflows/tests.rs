@@ -199,7 +199,8 @@ fn cancel_other_lets_the_earlier_run_clean_up() {
     let mut m = Machine::new();
     let workflow = json!({"steps": {"a": work(&[])}, "finally": {"last": work(&[])}});
     m.create("flow", TaskSpec { overlap: campanile_model::Overlap::CancelOther, ..spec(workflow) }, None);
-    let (first, second) = (m.trigger("flow"), m.trigger("flow"));
+    let first = m.trigger("flow");
+    let second = m.trigger("flow");
     assert_eq!(m.finish_steps(&[]), ["last"], "the second run begins after the cleanup");
     assert_eq!(m.finish_steps(&[]), ["a"]);
     m.drain(second);
@@ -289,7 +290,8 @@ impl Machine {
 fn descendants_of_a_named_step_run_again_if_its_join_ends_it() {
     let (mut named, mut after) = (work(&["skipped"]), work(&["named"]));
     let skipped = json!({"if": "false", "signal": {}});
-    (named["join"], after["join"]) = (json!(1), json!("always"));
+    named["join"] = json!(1);
+    after["join"] = json!("always");
     let (mut m, _, run) =
         start(json!({"steps": {"skipped": skipped, "named": named, "after": after, "last": work(&["after"])}}));
     let step = m.view().step_number(&m.workflow(run), "skipped").unwrap().unwrap();
@@ -305,7 +307,8 @@ fn descendants_of_a_named_step_run_again_if_its_join_ends_it() {
 fn descendants_of_a_named_step_run_again_behind_a_join_that_cannot_hold() {
     for (level, expected) in [(Level::V18, &["named"][..]), (Level::NEWEST, &["after", "named"])] {
         let (mut both, mut after) = (work(&["named", "skipped"]), work(&["both"]));
-        (both["join"], after["join"]) = (json!(2), json!("always"));
+        both["join"] = json!(2);
+        after["join"] = json!("always");
         let steps = json!({"skipped": {"if": "false", "signal": {}}, "named": work(&[]), "both": both, "after": after});
         let mut m = Machine::at_level(level).with_node();
         m.create("flow", spec(json!({"steps": steps})), None);
@@ -418,7 +421,8 @@ fn random_graph(steps: &[(u8, u8, u8, bool)]) -> Value {
         };
         step["join"] =
             [json!("all"), json!("always"), json!(1)][if needs.is_empty() { 0 } else { *join as usize }].clone();
-        (step["needs"], step["optional"]) = (json!(needs), json!(optional));
+        step["needs"] = json!(needs);
+        step["optional"] = json!(optional);
         (format!("s{number}"), step)
     };
     json!({"steps": steps.iter().enumerate().map(step).collect::<serde_json::Map<_, _>>()})

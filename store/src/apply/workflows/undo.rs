@@ -22,7 +22,8 @@ use crate::schema::{self, RunBlob};
 impl Driver<'_, '_> {
     /// Begins to undo a step, if it has results.
     pub fn undo_step(&mut self, step: u32) -> StoreResult<()> {
-        let (definition, row) = (self.definition(step)?, self.row(StepKey::whole(step))?);
+        let definition = self.definition(step)?;
+        let row = self.row(StepKey::whole(step))?;
         self.run.phase = Phase::Undo(definition.next_undo);
         if definition.for_each.is_none() || !self.has(Rule::CompleteUndos) {
             if self.resends(&definition, &row) {
@@ -43,7 +44,8 @@ impl Driver<'_, '_> {
 
     /// Visits one item of the step that is being undone. After the last, starts the undo that is for all of them.
     pub fn undo_next_item(&mut self, mut undoing: Undoing) -> StoreResult<()> {
-        let (step, definition) = (undoing.step, self.definition(undoing.step)?);
+        let step = undoing.step;
+        let definition = self.definition(undoing.step)?;
         let Some(position) = undoing.items_left.checked_sub(1) else {
             self.run.undoing = None;
             sometimes!(StepUndone, undoing.has_results);
@@ -74,7 +76,8 @@ impl Driver<'_, '_> {
                 &StepRow { history: StepHistory { undoes_first: false, ..item.history }, ..item.clone() },
             );
         }
-        (undoing.items_left, undoing.current) = (position, Some(key.own_undo()));
+        undoing.items_left = position;
+        undoing.current = Some(key.own_undo());
         if is_in_one_undo
             && is_covered
             && item.is_undoable()
@@ -97,7 +100,8 @@ impl Driver<'_, '_> {
 
     /// Starts the undo of a step or an item, or else that of its child workflow, if there is anything to undo.
     fn undo_result(&mut self, key: StepKey, row: &StepRow) -> StoreResult<()> {
-        let (undo, has_own_undo) = (key.own_undo(), self.definition(key.step)?.undo.is_some());
+        let undo = key.own_undo();
+        let has_own_undo = self.definition(key.step)?.undo.is_some();
         if !row.record.is_own() || !self.has_turn(undo, row)? || (row.stands() && self.hand_over(key, row)?) {
             return Ok(());
         }
@@ -151,7 +155,10 @@ impl Driver<'_, '_> {
     }
 
     fn resend(&mut self, key: StepKey, mut row: StepRow, undoing: Undoing) -> StoreResult<()> {
-        (row.history.is_resent, row.kept, row.rounds, row.detail) = (true, false, 0, String::new());
+        row.history.is_resent = true;
+        row.kept = false;
+        row.rounds = 0;
+        row.detail = String::new();
         self.set_stage(key, &mut row, StepStage::Waiting);
         self.run.undoing = Some(Undoing { current: Some(key), ..undoing });
         self.activate(key, row)
@@ -178,7 +185,8 @@ impl Driver<'_, '_> {
             self.spend_events(child.into_iter().flat_map(|child| child.events.taken).chain(row.history.event));
             self.drop_result(&mut row)?;
         }
-        (row.record.stands, row.history.undoes_first) = (false, false);
+        row.record.stands = false;
+        row.history.undoes_first = false;
         self.put_row(key, &row);
         Ok(())
     }
@@ -232,7 +240,8 @@ impl Driver<'_, '_> {
         input.workflow.options.resends &= self.run.only_undoes();
         input.details.occurrence = self.step_id(task.id, key, 0, input.payload.as_ref())?;
         task.triggers = task.triggers.wrapping_add(1);
-        let (now, origin) = (self.apply.time, Origin::Manual(task.triggers));
+        let now = self.apply.time;
+        let origin = Origin::Manual(task.triggers);
         let started = self.apply.start_run(&mut task, now, now, origin, false, &input)?;
         self.apply.save_task(&task);
         self.apply.record_retry(earlier, started.run, &namespace)?;
@@ -251,7 +260,10 @@ impl Driver<'_, '_> {
         let Items { counts, .. } = all.items.get_or_insert_default();
         match ended {
             Some(ended) => counts.shift(1, StepState::Running, ended.stage.state()),
-            None => (counts.total, counts.running) = (counts.total + 1, counts.running + 1),
+            None => {
+                counts.total = counts.total + 1;
+                counts.running = counts.running + 1;
+            }
         }
         all.started_at.get_or_insert(self.apply.time);
         all.finished_at = ended.map(|_| self.apply.time);
@@ -273,7 +285,8 @@ impl Driver<'_, '_> {
             self.add_failed_undos(1, &format!("the undo of {item}step {:?} failed: {why}", definition.name));
             return Ok(());
         }
-        let (mut undone, is_first) = (self.row(key.undone())?, self.run.recovery.undoes_first);
+        let mut undone = self.row(key.undone())?;
+        let is_first = self.run.recovery.undoes_first;
         if is_first {
             undone.history.undo = WorkRecord::default();
             undone.record.undo_run = None;

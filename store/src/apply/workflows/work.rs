@@ -42,7 +42,10 @@ impl Driver<'_, '_> {
         let planned = moved.unwrap_or_else(|| if is_child && row.rounds > 0 { Plan::Run } else { plan(work) });
         match planned {
             Plan::Keep if !is_child => row.history.is_stale = false,
-            Plan::KeepStale => (row.history.is_stale, row.history.accepted) = (true, work.is_accepted.then_some(input)),
+            Plan::KeepStale => {
+                row.history.is_stale = true;
+                row.history.accepted = work.is_accepted.then_some(input);
+            }
             Plan::Run if row.stands() && !is_child => self.drop_result(row)?,
             Plan::Run => row.work.id = None,
             _ => {}
@@ -61,7 +64,8 @@ impl Driver<'_, '_> {
         step: &CompiledStep,
         input: EventKey,
     ) -> StoreResult<WorkFacts> {
-        let (read, action) = (self.apply.read(), step.action(key.is_undo()));
+        let read = self.apply.read();
+        let action = step.action(key.is_undo());
         let mut work = if key.is_undo() || row.history.is_resent {
             let is_same = row.work.is_in_doubt() || row.work.input.is_none_or(|recorded| recorded == input);
             let input = if is_same { InputChange::Same } else { InputChange::Changed };
@@ -73,7 +77,9 @@ impl Driver<'_, '_> {
             let task = Chains(&read).task_of(self.run.version(), &self.run.context.namespace, action)?;
             if schema::workflow_run(&read, latest)?.map(|child| child.context.task) != task.map(|task| task.id) {
                 // The step triggers another task now, which knows nothing of the child's work.
-                (work.kind, work.is_outdated, work.is_renewed) = (WorkKind::Call, false, false);
+                work.kind = WorkKind::Call;
+                work.is_outdated = false;
+                work.is_renewed = false;
             }
         }
         let options = &self.run.recovery.options;
@@ -99,7 +105,9 @@ impl Driver<'_, '_> {
     pub fn end_with_earlier_result(&mut self, key: StepKey, mut row: StepRow) -> StoreResult<()> {
         sometimes!(StepKept);
         self.mark_undone(&row, false)?;
-        (row.kept, row.run, row.output_bytes) = (true, row.record.run, row.record.output_bytes);
+        row.kept = true;
+        row.run = row.record.run;
+        row.output_bytes = row.record.output_bytes;
         schema::delete_step_value(self.apply.overlay, self.run.id, key, StepValue::Input);
         add_events(&mut self.run.events.taken, &row.events);
         self.end(key, row, StepState::Succeeded, "")

@@ -75,7 +75,8 @@ impl Table {
 
     /// Scans the table as it is now. The cursor does not see later changes.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Cursor {
-        let (lower, upper) = (lower.map(Arc::from), upper.map(Arc::from));
+        let lower = lower.map(Arc::from);
+        let upper = upper.map(Arc::from);
         Cursor { table: self.clone(), lower, upper, reverse, buffer: VecDeque::new(), batch: FIRST_BATCH }
     }
 }
@@ -166,7 +167,8 @@ mod tests {
     fn a_cursor_yields_each_row_in_range_once_in_both_directions() {
         let table = table(1000);
         for (lower, upper) in [(0, 0), (0, 1), (3, 7), (3, 8), (0, 1000), (1, 999), (500, 2000), (7, 3)] {
-            let (from, to) = (u16::to_be_bytes(lower), u16::to_be_bytes(upper));
+            let from = u16::to_be_bytes(lower);
+            let to = u16::to_be_bytes(upper);
             let scan = |reverse| keys(table.scan(Bound::Included(&from), Bound::Excluded(&to), reverse));
             let mut expected: Vec<u16> = (lower..upper.min(1000)).collect();
             assert_eq!(scan(false), expected);

@@ -118,7 +118,8 @@ impl Database {
     ) -> io::Result<Vec<Option<Vec<u8>>>> {
         let mut rows = vec![None; keys.len()];
         let Some(handle) = self.family(family)? else { return Ok(rows) };
-        let (mut start, mut scattered) = (0, Vec::new());
+        let mut start = 0;
+        let mut scattered = Vec::new();
         for sequence in keys.chunk_by(|key, next| are_neighbours(key, next)) {
             let positions = start..start + sequence.len();
             start = positions.end;

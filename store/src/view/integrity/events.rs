@@ -15,13 +15,17 @@ type ByKind = BTreeMap<u8, Vec<Vec<u8>>>;
 
 impl View {
     pub(super) fn check_events(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let (mut events, mut index) = (self.by_namespace(EVENTS)?, self.by_namespace(TRIGGERS)?);
+        let mut events = self.by_namespace(EVENTS)?;
+        let mut index = self.by_namespace(TRIGGERS)?;
         for (namespace, _) in self.namespaces()? {
-            let (events, index) = (events.remove(&namespace), index.remove(&namespace));
-            let (events, index, inbox) =
-                (events.unwrap_or_default(), index.unwrap_or_default(), self.inbox(&namespace)?);
+            let events = events.remove(&namespace);
+            let index = index.remove(&namespace);
+            let events = events.unwrap_or_default();
+            let index = index.unwrap_or_default();
+            let inbox = self.inbox(&namespace)?;
             let count = |rows: &ByKind, kind| rows.get(&kind).map_or(0, Vec::len) as u64;
-            let (stored, listeners) = (decoded::<StoredEvent>(&events, 1)?, decoded::<Listener>(&events, 5)?);
+            let stored = decoded::<StoredEvent>(&events, 1)?;
+            let listeners = decoded::<Listener>(&events, 5)?;
             let index_rows = decoded::<IndexRow>(&index, 1)?;
             let own = stored.iter().filter(|stored| stored.event.is_own()).count() as u64;
             let sum = |field: fn(&Listener) -> u64| listeners.iter().map(field).sum::<u64>();
@@ -81,8 +85,8 @@ impl View {
     }
 
     fn by_namespace(&self, family: Family) -> StoreResult<BTreeMap<String, ByKind>> {
-        let (mut rows, start) =
-            (BTreeMap::<_, ByKind>::new(), schema::namespaced_key(self.partition(), "", "").len() - 1);
+        let mut rows = BTreeMap::<_, ByKind>::new();
+        let start = schema::namespaced_key(self.partition(), "", "").len() - 1;
         for row in self.scan_all(family) {
             let (key, value) = row?;
             let mut parts = key[start..].splitn(2, |byte| *byte == 0);

@@ -16,7 +16,9 @@ impl View {
             format!("the run index has {indexed} runs, but {listed} have finished")
         });
 
-        let (mut history_rows, mut backfill_rows, mut calendar_uses) = (0, 0, 0);
+        let mut history_rows = 0;
+        let mut backfill_rows = 0;
+        let mut calendar_uses = 0;
         for task in rows.tasks.values() {
             let history = *task.history;
             history_rows += usize::from(history.has_pauses);

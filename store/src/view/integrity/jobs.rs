@@ -21,14 +21,15 @@ impl View {
             violations.require(has_timer && has_task, || format!("delayed job {} has no timer or no task", job.id));
         }
         let turns = rows.live.values().filter(|run| run.details.turn.is_some()).count();
-        let (found, expected) = (self.scan_all(schema::DELAYED).count(), 2 * rows.delayed.len() + timers.len() + turns);
+        let found = self.scan_all(schema::DELAYED).count();
+        let expected = 2 * rows.delayed.len() + timers.len() + turns;
         violations
             .require(found == expected, || format!("there are {found} rows for delayed jobs, expected {expected}"));
 
         let runs = || rows.live.values().chain(rows.finished.values());
         let labels = runs().map(|run| &run.details.labels).chain(rows.delayed.values().map(|job| &job.labels));
-        let (found, expected) =
-            (self.scan_all(schema::RUN_LABELS).count(), labels.map(|labels| labels.len()).sum::<usize>());
+        let found = self.scan_all(schema::RUN_LABELS).count();
+        let expected = labels.map(|labels| labels.len()).sum::<usize>();
         violations.require(found == expected, || format!("{found} labels of runs are indexed, expected {expected}"));
 
         let mut failed = BTreeSet::<RunId>::new();

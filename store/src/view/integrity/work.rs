@@ -14,9 +14,11 @@ impl View {
     /// Checks that each queue's entries and counts match its runs, that every lease has a timer, and that dead letters
     /// and run blobs belong to existing runs.
     pub(super) fn check_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let (mut waiting, mut leased) = (BTreeMap::<Vec<u8>, u64>::new(), BTreeMap::<Vec<u8>, u64>::new());
+        let mut waiting = BTreeMap::<Vec<u8>, u64>::new();
+        let mut leased = BTreeMap::<Vec<u8>, u64>::new();
         let queues = schema::queues(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Queue))?;
-        let (mut entry_keys, mut by_selector) = (BTreeSet::new(), BTreeMap::<(Vec<u8>, usize), u64>::new());
+        let mut entry_keys = BTreeSet::new();
+        let mut by_selector = BTreeMap::<(Vec<u8>, usize), u64>::new();
         for run in rows.live.values() {
             let Some(QueuedRun { route, stage, .. }) = run.work.as_deref() else { continue };
             let queue = schema::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue_name());
@@ -71,7 +73,8 @@ impl View {
             let (key, _) = row?;
             let run = schema::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
             let expected = run.and_then(|run| {
-                let (queue, task) = (dead_letters::queue_of(run, self.level())?, rows.tasks.get(&run.task)?);
+                let queue = dead_letters::queue_of(run, self.level())?;
+                let task = rows.tasks.get(&run.task)?;
                 let queue = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
                 Some(schema::dead_letter_key(&queue, run.id))
             });
@@ -89,7 +92,8 @@ impl View {
 
     /// Checks that each wait queue's entries, counts and first run match the runs that are blocked on it.
     pub(super) fn check_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let (mut expected, mut entry_keys) = (BTreeMap::<Vec<u8>, WaitQueue>::new(), BTreeSet::new());
+        let mut expected = BTreeMap::<Vec<u8>, WaitQueue>::new();
+        let mut entry_keys = BTreeSet::new();
         // For each combined wait queue: whether one of its runs represents it in the concurrency or rate wait queue.
         let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
         for run in rows.live.values() {

@@ -24,9 +24,12 @@ impl View {
             prefixes(schema::GRAPHS, 12)?.iter().eq(workflows.map(|(key, _)| key)),
             || "the compiled graphs are not those of the stored workflows",
         );
-        let (mut with_rows, mut evaluated, mut owned) = (prefixes(schema::STEPS, 8)?, Vec::new(), BTreeSet::new());
+        let mut with_rows = prefixes(schema::STEPS, 8)?;
+        let mut evaluated = Vec::new();
+        let mut owned = BTreeSet::new();
         let runs = || rows.live.values().chain(rows.finished.values());
-        let (mut states, mut held) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut held = Vec::new();
         for run in runs() {
             // A run that is not a workflow has rows only for the steps that wait for it.
             if run.flow.as_ref().is_some_and(|flow| flow.flow.is_followed)
@@ -110,8 +113,10 @@ impl View {
 
     /// Recomputes a workflow run's counts and sets from the rows of its steps.
     fn check_steps(&self, run: &WorkflowRun, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let (id, mut counts) = (run.id, StepCounts::waiting(run.graph.steps));
-        let (mut active, mut permits) = (StepSet::default(), 0);
+        let id = run.id;
+        let mut counts = StepCounts::waiting(run.graph.steps);
+        let mut active = StepSet::default();
+        let mut permits = 0;
         for step in 0..run.graph.all_steps {
             // Among the undos, an item in doubt may be sent again. It is not one of the step's running items.
             let undo_key = Some(run.active_key(step)).filter(|key| key.part != StepPart::Whole && key.step == step);

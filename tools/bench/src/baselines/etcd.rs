@@ -31,7 +31,8 @@ impl Etcd {
         let peers: Vec<_> = addresses.iter().enumerate().map(|(n, (_, peer))| format!("m{n}=http://{peer}")).collect();
         let mut members = Vec::new();
         for (n, (client, peer)) in addresses.iter().enumerate() {
-            let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
+            let client_url = format!("http://{client}");
+            let peer_url = format!("http://{peer}");
             let mut command = Command::new("etcd");
             command.args(["--name", &format!("m{n}"), "--initial-cluster", &peers.join(",")]);
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);

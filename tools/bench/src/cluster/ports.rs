@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn no_port_is_given_twice() {
-        let (mut one, mut other) = (Ports::default(), Ports::default());
+        let mut one = Ports::default();
+        let mut other = Ports::default();
         let mut seen = BTreeSet::new();
         for _ in 0..20 {
             assert!(seen.insert(one.take().unwrap()));

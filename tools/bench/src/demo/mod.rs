@@ -91,7 +91,8 @@ async fn run_demo(options: DemoOptions) -> Result<bool> {
 }
 
 async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Output = Result<()>>) -> Result<bool> {
-    let (data, secure) = (options.data, options.secure);
+    let data = options.data;
+    let secure = options.secure;
     let nodes = ClusterOptions { data, secure, ..ClusterOptions::new(options.binary) };
     let mut cluster = ProcessCluster::start(nodes).await?;
     let receiver = start_receiver()?;
@@ -102,10 +103,8 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
     let imported = workload::import_crontab(&cluster, &options.crontab, &receiver.address().to_string()).await?;
     screen.event(format!("imported {} tasks from the crontab", imported.len()));
     let now = clock::now();
-    let (start, stop) = (
-        now.saturating_add(HEAD_START),
-        now.saturating_add(options.duration.map_or(OPEN_ENDED_DURATION, Millis::from)),
-    );
+    let start = now.saturating_add(HEAD_START);
+    let stop = now.saturating_add(options.duration.map_or(OPEN_ENDED_DURATION, Millis::from));
     let repeating = workload::create_repeating(&client, &receiver.url(), start, stop, &submissions).await?;
     screen.event(format!("created {repeating} repeating tasks; submitting one-time tasks"));
     let mut workflow = DemoWorkflow::create(&client).await?;

@@ -60,7 +60,9 @@ impl<'a> Monitor<'a> {
     pub fn killed(&mut self, node: NodeId, at: Micros) {
         // Count earlier deliveries as before the kill.
         self.read_deliveries();
-        (self.down, self.leader, self.killed_at) = (Some(node), None, Some(at));
+        self.down = Some(node);
+        self.leader = None;
+        self.killed_at = Some(at);
     }
 
     pub fn restarted(&mut self, node: NodeId) {
@@ -77,11 +79,14 @@ impl<'a> Monitor<'a> {
             let Ok(Ok(view)) = tokio::time::timeout(STATUS_TIMEOUT, client.cluster()).await else { continue };
             // A follower may still report the killed node as leader.
             if view.term >= self.term && view.leader.is_some() && view.leader != self.down {
-                (self.leader, self.term, self.live_runs) = (view.leader, view.term, view.live_runs);
+                self.leader = view.leader;
+                self.term = view.term;
+                self.live_runs = view.live_runs;
                 break;
             }
         }
-        let (leader, took) = (self.leader?, self.takeover_ms().filter(|_| !self.announced)?);
+        let leader = self.leader?;
+        let took = self.takeover_ms().filter(|_| !self.announced)?;
         self.announced = true;
         Some(format!("node {leader} is leader in term {}: next on-time fire {took:.0} ms after the kill", self.term))
     }

@@ -162,7 +162,8 @@ mod tests {
     }
 
     fn occurrences(expression: &str, time_zone: &str, from: &str, to: &str) -> Vec<String> {
-        let (from, to) = (at(from), at(to));
+        let from = at(from);
+        let to = at(to);
         let one = Millis(1);
         let active = ActiveWindow {
             sent: from.saturating_sub(one),

@@ -46,7 +46,8 @@ impl DemoWorkflow {
     pub async fn create(client: &Client) -> Result<Self> {
         let (released, is_released) = watch::channel(false);
         let work = move |step: &str| {
-            let (is_held, mut is_released) = (step == HELD_STEP, is_released.clone());
+            let is_held = step == HELD_STEP;
+            let mut is_released = is_released.clone();
             async move {
                 sleep(STEP_TIME).await;
                 // An error means that the demo is over.
@@ -92,7 +93,8 @@ impl DemoWorkflow {
         let steps = format!("each of {} steps ran once and in order", STEPS.len());
         let Some(killed_at) = self.killed_at else { return Ok(steps) };
         let finished_at = run.finished_at.with_context(|| format!("run {id} has succeeded, but has no end time"))?;
-        let (before, after) = (killed_at.after(run.fired_at) as f64 / 1e6, -killed_at.after(finished_at) as f64 / 1e6);
+        let before = killed_at.after(run.fired_at) as f64 / 1e6;
+        let after = -killed_at.after(finished_at) as f64 / 1e6;
         let span = format!("from {before:.1} s before the kill to {after:.1} s after it");
         ensure!(before > 0.0 && after > 0.0, "run {id} did not span the kill: it lasted {span}");
         Ok(format!("{steps}, {span}"))

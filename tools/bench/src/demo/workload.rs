@@ -114,7 +114,8 @@ impl Imported {
         for (task, name, schedule) in &self.tasks {
             let pause_sent = clock::now();
             client.pause_task(name, None).await.with_context(|| format!("pausing {name}"))?;
-            let (sent, acknowledged) = (self.sent, self.acknowledged);
+            let sent = self.sent;
+            let acknowledged = self.acknowledged;
             let active = ActiveWindow { sent, acknowledged, pause_sent, pause_acknowledged: clock::now() };
             let occurrences =
                 active.occurrences(schedule).with_context(|| format!("computing the occurrences of {name}"))?;
@@ -208,7 +209,8 @@ pub async fn submit_one_shots(
             if n.is_multiple_of(2) { Schedule::Delay(delay) } else { Schedule::At(clock::now().saturating_add(delay)) };
         let payload = Json::from_value(&serde_json::json!({ "order": n }));
         let task = TaskSpec { payload: Some(payload), ..spec(&url, schedule) };
-        let (client, submissions) = (client.clone(), submissions.clone());
+        let client = client.clone();
+        let submissions = submissions.clone();
         tasks.push(tokio::spawn(async move {
             submit(&client, format!("order-{n}"), task, &submissions).await;
             drop(permit);

@@ -57,13 +57,15 @@ impl Drop for Agent {
 
 pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let (jobs, seconds) = options.size((5 * BATCH as u64, 10), (BATCH as u64, 3));
-    let (cluster, ahead) = (cluster_with_task(options).await?, Duration::from_secs(3));
+    let cluster = cluster_with_task(options).await?;
+    let ahead = Duration::from_secs(3);
     let agent = Agent::start(options, &cluster, &["/bin/true"])?;
     let alone = steady(&cluster, ahead, seconds).await?;
     let detail = format!("an idle agent; {:.1} MiB are not pages of files, such as the binary", agent.mib("RssAnon")?);
     let rss = Row::new(RSS, agent.mib("VmRSS")?, "MiB").detail(detail);
 
-    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let meter = Meter::read(&cluster).await?;
+    let started = Instant::now();
     submit_batches(&cluster, jobs, "").await?;
     settle::runs_ended(&cluster, SETTLE).await?;
     let rate = Row::new(RATE, jobs as f64 / started.elapsed().as_secs_f64(), "commands/s");
@@ -73,7 +75,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
 
     let cluster = cluster_with_task(options).await?;
     let _agent = Agent::start(options, &cluster, &["/bin/bash", "-c", LOGGER])?;
-    let (client, mut runs) = (cluster.client()?, Vec::new());
+    let client = cluster.client()?;
+    let mut runs = Vec::new();
     for _ in 0..CONCURRENCY {
         runs.push(client.trigger_task("job", None).await?.run);
     }

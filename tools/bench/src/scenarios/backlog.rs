@@ -35,7 +35,8 @@ const CLAIM_RUNS: u32 = 250;
 
 /// Fills a queue and reads beside it, at a tenth of the backlog and at all of it. Then drains it.
 pub async fn fill_and_drain(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (cluster, tenth) = (with_task(options.one_node().await?).await?, options.size(99_000, 10_000));
+    let cluster = with_task(options.one_node().await?).await?;
+    let tenth = options.size(99_000, 10_000);
     let other = TaskSpec::plain(Vec::new(), Target::Queue(QueueTarget::new("other")));
     cluster.client()?.put_task("other", &other, Condition::None).await?;
     cluster.client()?.trigger_task("other", None).await?;
@@ -49,9 +50,11 @@ pub async fn fill_and_drain(options: &BenchOptions) -> Result<Vec<Row>> {
     );
     let page = options.floor(Row::new(PAGE, long / short, "times").detail(detail), Floor::AtMost(1.5));
 
-    let (mut worker, mut costs) = (BenchWorker::connect(&cluster.endpoints(), 0).await?, Vec::new());
+    let mut worker = BenchWorker::connect(&cluster.endpoints(), 0).await?;
+    let mut costs = Vec::new();
     for _ in 0..10 {
-        let (meter, mut done) = (Meter::read(&cluster).await?, 0);
+        let meter = Meter::read(&cluster).await?;
+        let mut done = 0;
         while done < tenth {
             let runs = worker.claim(CLAIM_RUNS.min((tenth - done) as u32), Millis::from_secs(10)).await?;
             ensure!(!runs.is_empty(), "the queue has lost jobs");
@@ -60,7 +63,8 @@ pub async fn fill_and_drain(options: &BenchOptions) -> Result<Vec<Row>> {
         }
         costs.push(meter.cost(&cluster, tenth).await?.cpu_us);
     }
-    let (first, late) = (costs[0], costs[5..].iter().sum::<f64>() / 5.0);
+    let first = costs[0];
+    let late = costs[5..].iter().sum::<f64>() / 5.0;
     let detail =
         format!("a job costs {first:.0} µs in the first tenth of the drain, and {late:.0} µs in its second half");
     Ok(vec![page, options.floor(Row::new(DRAIN, late / first, "times").detail(detail), Floor::AtMost(1.5))])
@@ -68,7 +72,8 @@ pub async fn fill_and_drain(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Returns the sum of the median times of [`READS`], in milliseconds.
 async fn time_reads(cluster: &ProcessCluster) -> Result<f64> {
-    let (mut connection, mut sum) = (Connection::open(&cluster.endpoints()[0], Endpoint::Single).await?, 0.0);
+    let mut connection = Connection::open(&cluster.endpoints()[0], Endpoint::Single).await?;
+    let mut sum = 0.0;
     for (path, body) in READS {
         let mut latencies = Latencies::default();
         for _ in 0..REPEATS {
@@ -89,12 +94,15 @@ async fn time_reads(cluster: &ProcessCluster) -> Result<f64> {
 /// by then, so this shows a slope, and not the step that they cause.
 pub async fn growth(options: &BenchOptions) -> Result<Vec<Row>> {
     let (early, sample) = options.size((300_000, 150_000), (10_000, 10_000));
-    let (cluster, done) = (with_task(options.one_node().await?).await?, Arc::default());
+    let cluster = with_task(options.one_node().await?).await?;
+    let done = Arc::default();
     let mut workers = start_workers(&cluster, 2, &done).await?;
     let body = Bytes::from(format!("{{\"payload\":\"{PAYLOAD}\"}}\n").repeat(BATCH));
-    let (mut batches, mut costs) = (0, Vec::new());
+    let mut batches = 0;
+    let mut costs = Vec::new();
     for end in [early, early + sample, 10 * early, 10 * early + sample] {
-        let (meter, first) = (Meter::read(&cluster).await?, batches * BATCH as u64);
+        let meter = Meter::read(&cluster).await?;
+        let first = batches * BATCH as u64;
         while batches * (BATCH as u64) < end {
             let body = body.clone();
             let request = move |number| (body.clone(), Some(format!("{:016x}", scatter(number))));

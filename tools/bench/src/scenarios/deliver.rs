@@ -86,9 +86,11 @@ struct InvalidTokenFlood {
 }
 
 fn start_invalid_token_flood(cluster: &ProcessCluster) -> Result<InvalidTokenFlood> {
-    let (rejected, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
+    let rejected = Arc::<AtomicU64>::default();
+    let mut tasks = JoinSet::new();
     for _ in 0..GUESSERS {
-        let (client, rejected) = (cluster.unauthenticated_client()?, rejected.clone());
+        let client = cluster.unauthenticated_client()?;
+        let rejected = rejected.clone();
         tasks.spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / GUESSES_PER_SECOND as u32);
             loop {

@@ -58,7 +58,8 @@ async fn cluster(options: &BenchOptions, filter: Option<&str>, others: u64) -> R
 /// Returns events as a batch. Their ids are scattered, as random ones would be.
 fn batch(numbers: std::ops::Range<u64>, sent_us: u128) -> Bytes {
     let event = |n: u64| {
-        let (id, data) = (n.wrapping_mul(0x9e37_79b9_7f4a_7c15), format!(r#"{{"sent":{sent_us},"text":"{PAYLOAD}"}}"#));
+        let id = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let data = format!(r#"{{"sent":{sent_us},"text":"{PAYLOAD}"}}"#);
         format!(r#"{{"specversion":"1.0","type":"shop.order","source":"/bench","id":"{id:x}","data":{data}}}"#)
     };
     format!("[{}]", numbers.map(event).collect::<Vec<_>>().join(",")).into()
@@ -79,9 +80,11 @@ async fn wait_for_fires(client: &Client, count: u64) -> Result<()> {
 /// Measures the events per second, from the first request until every event has fired.
 async fn intake_rate(options: &BenchOptions, name: &str, filter: Option<&str>, others: u64) -> Result<Row> {
     // With a filter, more could exceed the limit of the backlog.
-    let (count, cluster) = (options.size(100_000, 10_000), cluster(options, filter, others).await?);
+    let count = options.size(100_000, 10_000);
+    let cluster = cluster(options, filter, others).await?;
     let meter = Meter::read(&cluster).await?;
-    let (load, started) = (Load::closed(Endpoint::Events, 4, count / BATCH, TIMEOUT), Instant::now());
+    let load = Load::closed(Endpoint::Events, 4, count / BATCH, TIMEOUT);
+    let started = Instant::now();
     load.run(&cluster.endpoints(), |n| batch(n * BATCH..(n + 1) * BATCH, 0)).await?;
     wait_for_fires(&cluster.client()?, count).await?;
     let row = Row::new(name, count as f64 / started.elapsed().as_secs_f64(), "events/s");
@@ -89,7 +92,8 @@ async fn intake_rate(options: &BenchOptions, name: &str, filter: Option<&str>, o
 }
 
 pub async fn intake(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (few, many) = (10, options.size(100_000, 5000));
+    let few = 10;
+    let many = options.size(100_000, 5000);
     let plain = intake_rate(options, INTAKE, None, few).await?;
     let crowded = intake_rate(options, INTAKE, None, many).await?;
     let filtered = intake_rate(options, FILTERED, Some("event.data.sent >= 0"), few).await?;
@@ -109,11 +113,15 @@ pub async fn intake(options: &BenchOptions) -> Result<Vec<Row>> {
 pub async fn to_worker(options: &BenchOptions) -> Result<Vec<Row>> {
     const WORKERS: usize = 100;
     const PER_SECOND: u64 = 500;
-    let (count, cluster) = (PER_SECOND * options.size(20, 3), cluster(options, None, 10).await?);
-    let (left, nodes, started) = (Arc::new(AtomicU64::new(count)), cluster.endpoints(), Instant::now());
+    let count = PER_SECOND * options.size(20, 3);
+    let cluster = cluster(options, None, 10).await?;
+    let left = Arc::new(AtomicU64::new(count));
+    let nodes = cluster.endpoints();
+    let started = Instant::now();
     let mut work = JoinSet::new();
     for number in 0..WORKERS {
-        let (mut worker, left) = (BenchWorker::connect(&nodes, number).await?, left.clone());
+        let mut worker = BenchWorker::connect(&nodes, number).await?;
+        let left = left.clone();
         work.spawn(async move {
             let mut took = Latencies::default();
             while left.load(Ordering::Relaxed) > 0 {
@@ -143,15 +151,20 @@ pub async fn to_worker(options: &BenchOptions) -> Result<Vec<Row>> {
 /// Measures how fast a source reads a full stream. Has no row if `nats-server` is not installed.
 pub async fn nats(options: &BenchOptions) -> Result<Vec<Row>> {
     let directory = tempfile::Builder::new().prefix("campanile-").tempdir_in(&options.scratch)?;
-    let (count, address, mut command) = (options.size(100_000, 10_000), free_address()?, Command::new("nats-server"));
+    let count = options.size(100_000, 10_000);
+    let address = free_address()?;
+    let mut command = Command::new("nats-server");
     command.args(["-js", "-a", "127.0.0.1", "-p", &address.port().to_string(), "-sd"]).arg(directory.path());
     let Some(_server) = external::start(command, address).await? else { return Ok(Vec::new()) };
     fill_stream(address, count).await?;
     let cluster = cluster(options, None, 10).await?;
-    let (client, mut source) = (cluster.client()?, SourceSpec::new("bus", "orders"));
-    (source.start, source.kind) = (SourceStart::Earliest, Some("shop.order".into()));
+    let client = cluster.client()?;
+    let mut source = SourceSpec::new("bus", "orders");
+    source.start = SourceStart::Earliest;
+    source.kind = Some("shop.order".into());
     client.put_broker("bus", &BrokerSpec::new(BrokerKind::Nats, format!("nats://{address}"))).await?;
-    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let meter = Meter::read(&cluster).await?;
+    let started = Instant::now();
     client.put_source("orders", &source).await?;
     wait_for_fires(&client, count).await?;
     let row = Row::new(NATS, count as f64 / started.elapsed().as_secs_f64(), "messages/s");

@@ -78,8 +78,10 @@ fn write_definitions(directory: &Path, count: u64, later: u64) -> Result<()> {
     for file in 0..count / TASKS_PER_FILE {
         let mut text = String::new();
         for n in file * TASKS_PER_FILE..(file + 1) * TASKS_PER_FILE {
-            let (name, zone) = (task_name(n), ZONES[n as usize % ZONES.len()]);
-            let (hour, minute) = ((n + later) / 60 % 24, (n + later) % 60);
+            let name = task_name(n);
+            let zone = ZONES[n as usize % ZONES.len()];
+            let hour = (n + later) / 60 % 24;
+            let minute = (n + later) % 60;
             writeln!(text, "---\nname: {name}\nlabels: {{team: team-{}}}", n % 50)?;
             writeln!(text, "schedules:\n  - cron: \"{minute} {hour} * * *\"\n    time_zone: {zone}")?;
             writeln!(text, "target:\n  queue: {{name: work}}\npayload: \"{PAYLOAD}\"")?;
@@ -125,7 +127,8 @@ pub async fn failed_runs(options: &BenchOptions) -> Result<Vec<Row>> {
     let mut filter = RunFilter::default();
     filter.states = vec![RunState::Failed];
     filter.since = Some(clock::now().saturating_sub(Millis::from_mins(60)));
-    let (mut took, mut listed) = (Latencies::default(), 0);
+    let mut took = Latencies::default();
+    let mut listed = 0;
     loop {
         let started = Instant::now();
         let page = client.find_runs(&filter).await?;

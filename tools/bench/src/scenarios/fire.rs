@@ -112,7 +112,9 @@ struct FireResult {
 
 impl FireResult {
     fn row(&self, name: &str, load: Load, what: &str) -> Row {
-        let (p50_ms, p99_ms, max_ms) = (Some(self.p50_ms), Some(self.p99_ms), Some(self.max_ms));
+        let p50_ms = Some(self.p50_ms);
+        let p99_ms = Some(self.p99_ms);
+        let max_ms = Some(self.max_ms);
         let took = self.took.as_secs_f64();
         let row = Row { p50_ms, p99_ms, max_ms, ..Row::new(name, load.count as f64 / took, "fires/s") };
         let within = load.within.to_std().as_secs();
@@ -128,14 +130,16 @@ async fn fire<F>(options: &BenchOptions, load: Load, batch: F) -> Result<FireRes
 where
     F: Fn(&str, Timestamp, u64) -> Bytes + Send + Sync + 'static,
 {
-    let (scratch, serve_args) = (options.scratch.clone(), vec!["--http-connections-per-host=1".to_owned()]);
+    let scratch = options.scratch.clone();
+    let serve_args = vec!["--http-connections-per-host=1".to_owned()];
     let settings = ClusterOptions { nodes: load.nodes, scratch, serve_args, ..ClusterOptions::new(&options.binary) };
     let cluster = ProcessCluster::start(settings).await?;
     let receiver = Receiver::start()?;
     receiver.set_behaviour(Behaviour { delay: NEVER, ..Behaviour::default() });
     let setup_time = Duration::from_secs(2 + load.count / SETUP_PER_SECOND);
     let start = clock::now().saturating_add(setup_time.into());
-    let (url, requests) = (receiver.url(), load.count / BATCH as u64);
+    let url = receiver.url();
+    let requests = load.count / BATCH as u64;
     let submit = Submit::closed(Endpoint::Batch, CONNECTIONS, requests, setup_time);
     let body = move |n: u64| batch(&url, start, n * BATCH as u64);
     let submitted = submit.run(&cluster.endpoints(), body).await?;

@@ -203,7 +203,8 @@ async fn read(options: &BenchOptions, cluster: &ProcessCluster) -> Result<Cost> 
         let follower = followers.next().context("the cluster needs two followers")?;
         Ok(Client::new(vec![cluster.node(follower).api.clone()])?)
     };
-    let (finder, reader) = (client()?, client()?);
+    let finder = client()?;
+    let reader = client()?;
     let now = clock::now();
     let mut took = Latencies::default();
     for n in 0..options.size(30, 3) {

@@ -55,7 +55,8 @@ pub async fn start_workers(
 ) -> Result<JoinSet<Result<()>>> {
     let mut workers = JoinSet::new();
     for number in 0..count {
-        let (mut worker, done) = (BenchWorker::connect(&cluster.endpoints(), number).await?, done.clone());
+        let mut worker = BenchWorker::connect(&cluster.endpoints(), number).await?;
+        let done = done.clone();
         workers.spawn(async move {
             loop {
                 let runs = worker.claim(256, Millis::from_secs(10)).await?;
@@ -77,17 +78,21 @@ pub async fn send_all(
     numbers: std::ops::Range<u64>,
     request: impl Fn(u64) -> (Bytes, Option<String>) + Clone + Send + 'static,
 ) -> Result<()> {
-    let (next, nodes, mut clients) = (Arc::new(AtomicU64::new(numbers.start)), cluster.endpoints(), JoinSet::new());
+    let next = Arc::new(AtomicU64::new(numbers.start));
+    let nodes = cluster.endpoints();
+    let mut clients = JoinSet::new();
     for node in nodes.iter().cycle().take(connections) {
-        let (mut connection, next, request) =
-            (Connection::open(node, Endpoint::Single).await?, next.clone(), request.clone());
+        let mut connection = Connection::open(node, Endpoint::Single).await?;
+        let next = next.clone();
+        let request = request.clone();
         clients.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= numbers.end {
                     return Ok(());
                 }
-                let ((body, key), sent) = (request(number), Instant::now());
+                let (body, key) = request(number);
+                let sent = Instant::now();
                 let (mut status, mut answer) = connection.post_with_key(path, body.clone(), key.clone()).await?;
                 while waits_for_room(&answer, sent).await {
                     (status, answer) = connection.post_with_key(path, body.clone(), key.clone()).await?;
@@ -103,9 +108,11 @@ pub async fn send_all(
 /// Measures jobs that 64 clients submit singly, each with a key, while four workers do them.
 pub async fn whole(options: &BenchOptions) -> Result<Vec<Row>> {
     let total = options.size(300_000, 50_000);
-    let (cluster, done) = (cluster_with_task(options).await?, Arc::default());
+    let cluster = cluster_with_task(options).await?;
+    let done = Arc::default();
     let mut workers = start_workers(&cluster, 4, &done).await?;
-    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let meter = Meter::read(&cluster).await?;
+    let started = Instant::now();
     submit_and_wait(&cluster, 0..total, &mut workers, &done).await?;
     let rate = Row::new(WHOLE, total as f64 / started.elapsed().as_secs_f64(), "jobs/s");
     let rate = rate.cost(meter.cost(&cluster, total).await?);
@@ -114,12 +121,15 @@ pub async fn whole(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Like [`whole`], with 64 workers that each do one job at a time.
 pub async fn single(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (cluster, jobs) = (cluster_with_task(options).await?, options.size(20_000, 5000));
-    let (mut workers, done) = (JoinSet::new(), Arc::default());
+    let cluster = cluster_with_task(options).await?;
+    let jobs = options.size(20_000, 5000);
+    let mut workers = JoinSet::new();
+    let done = Arc::default();
     for number in 0..64 {
         workers.spawn(BenchWorker::connect(&cluster.endpoints(), number).await?.work_singly(Arc::clone(&done)));
     }
-    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let meter = Meter::read(&cluster).await?;
+    let started = Instant::now();
     submit_and_wait(&cluster, 0..jobs, &mut workers, &done).await?;
     let row = Row::new(SINGLE, jobs as f64 / started.elapsed().as_secs_f64(), "jobs/s");
     let detail = format!("{jobs} jobs with keys, 64 clients, 64 workers; trigger, claim, heartbeat and completion");
@@ -161,8 +171,10 @@ pub async fn submit_batches(cluster: &ProcessCluster, jobs: u64, fields: &str) -
 }
 
 pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (cluster, jobs) = (cluster_with_task(options).await?, options.size(200_000, 50_000));
-    let (meter, started) = (Meter::read(&cluster).await?, Instant::now());
+    let cluster = cluster_with_task(options).await?;
+    let jobs = options.size(200_000, 50_000);
+    let meter = Meter::read(&cluster).await?;
+    let started = Instant::now();
     submit_batches(&cluster, jobs, "").await?;
     let row = Row::new(BATCHES, jobs as f64 / started.elapsed().as_secs_f64(), "jobs/s");
     Ok(vec![row.cost(meter.cost(&cluster, jobs).await?).detail(format!("{jobs} jobs, {BATCH} per request"))])
@@ -170,8 +182,8 @@ pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Measures the memory that delayed jobs add. The first of them fill the caches, which have fixed sizes.
 pub async fn delayed(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (cluster, (first, further)) =
-        (cluster_with_task(options).await?, options.size((300_000, 1_000_000), (20_000, 100_000)));
+    let cluster = cluster_with_task(options).await?;
+    let (first, further) = options.size((300_000, 1_000_000), (20_000, 100_000));
     let mut rss = vec![largest_rss_mib(&cluster)?];
     for jobs in [first, further] {
         submit_batches(&cluster, jobs, r#""delay":"30d","#).await?;
@@ -185,7 +197,8 @@ pub async fn delayed(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Measures the time from a trigger to its result, with an idle worker at another node.
 pub async fn wait(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (cluster, mut latencies) = (cluster_with_task(options).await?, Latencies::default());
+    let cluster = cluster_with_task(options).await?;
+    let mut latencies = Latencies::default();
     let _worker = start_workers(&cluster, 1, &Arc::default()).await?;
     let mut connection = Connection::open(&cluster.endpoints()[1], Endpoint::Single).await?;
     for _ in 0..options.size(1000, 200) {

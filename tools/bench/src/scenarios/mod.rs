@@ -441,7 +441,8 @@ async fn run_selected(
     let load = load_average();
     let within = options.size(Duration::from_secs(3), Duration::from_secs(1));
     let mut results = baselines::measure(&options.scratch, within, &mut *report_progress).await?;
-    let (baselines, mut failures) = (results.clone(), Vec::new());
+    let baselines = results.clone();
+    let mut failures = Vec::new();
     for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.is_selected(&options.only, options.full)) {
         if scenario == Scenario::WorkflowFile && options.graph.is_none() {
             report_progress(&format!("skipping {}, which needs --graph", workflows::FILE));
@@ -472,7 +473,8 @@ async fn repeat(scenario: Scenario, options: &BenchOptions, report_progress: &mu
     let names = scenario.names().join(", ");
     let count = if scenario.is_long() && options.against.is_none() { 1 } else { options.runs };
     let other = options.against.clone().map(|binary| BenchOptions { binary, ..options.clone() });
-    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut others = Vec::new();
     for n in 1..=count {
         report_progress(&format!("measuring {names} ({n} of {count})"));
         own.push(scenario.measure(options).await.with_context(|| format!("measuring {names}"))?);

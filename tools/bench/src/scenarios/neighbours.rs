@@ -55,7 +55,8 @@ pub async fn dead_receiver(options: &BenchOptions) -> Result<Vec<Row>> {
     submit_due(&cluster, &url, vec![due; dead as usize], setup_time).await?;
     let left = due.since(clock::now()).to_std();
     let loaded = steady_deliveries(&cluster, left + Duration::from_secs(1), seconds).await?;
-    let (most_delayed, loaded) = (due_times_of_most_delayed(&loaded, due), lateness(&loaded));
+    let most_delayed = due_times_of_most_delayed(&loaded, due);
+    let loaded = lateness(&loaded);
     let rss = largest_rss_mib(&cluster)?;
     let times = loaded.p99_ms() / alone.p99_ms();
     let detail = format!(
@@ -103,7 +104,8 @@ pub async fn reads(options: &BenchOptions) -> Result<Vec<Row>> {
             }
         });
     }
-    let (ahead, now) = (Duration::from_secs(3), clock::now());
+    let ahead = Duration::from_secs(3);
+    let now = clock::now();
     let batches = Load::closed(Endpoint::Batch, WRITERS, u64::MAX, ahead + Duration::from_secs(seconds));
     // Use a flood, so that rejections are not errors.
     let batches = Load { flood: Some(BATCHES), ..batches };

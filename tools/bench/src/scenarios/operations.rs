@@ -24,7 +24,8 @@ pub const ALERTS: &str = "alert_rules_cpu";
 
 /// Runs a command that prints JSON with the number of `tasks`. Returns the seconds that it took, and that number.
 async fn time_command(cluster: &ProcessCluster, arguments: &[&str]) -> Result<(f64, u64)> {
-    let (mut command, started) = (cluster.command(), Instant::now());
+    let mut command = cluster.command();
+    let started = Instant::now();
     command.arg("--json").args(arguments);
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     ensure!(output.status.success(), "campanile {}: {}", arguments[0], String::from_utf8_lossy(&output.stderr));
@@ -35,7 +36,8 @@ async fn time_command(cluster: &ProcessCluster, arguments: &[&str]) -> Result<(f
 /// Measures a backup, the lateness of other tasks while backups follow each other, and a restore.
 pub async fn backup(options: &BenchOptions) -> Result<Vec<Row>> {
     const AHEAD: Duration = Duration::from_secs(3);
-    let ((tasks, seconds), cluster) = (options.size((1_000_000, 30), (50_000, 5)), options.cluster().await?);
+    let (tasks, seconds) = options.size((1_000_000, 30), (50_000, 5));
+    let cluster = options.cluster().await?;
     fill(&cluster, 0, tasks).await?;
     settle(&cluster).await?;
     let [location, data] = ["backups", "restored"].map(|name| cluster.directory().join(name).display().to_string());
@@ -82,19 +84,21 @@ pub async fn traced(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Measures the processor time that alert rules add to an idle cluster. Each rule selects its tasks by a label.
 pub async fn alerts(options: &BenchOptions) -> Result<Vec<Row>> {
-    let ((rules, tasks, seconds), cluster) =
-        (options.size((1000, 100_000, 20), (100, 10_000, 3)), options.cluster().await?);
+    let (rules, tasks, seconds) = options.size((1000, 100_000, 20), (100, 10_000, 3));
+    let cluster = options.cluster().await?;
     let line = move |n: u64| {
         let labels = json!({"team": format!("t{}", n % rules)});
         format!("{}\n", json!({"schedules": [{"every": "30d"}], "labels": labels, "target": {"http": {"url": URL}}}))
     };
-    let (batch, client) = (BATCH as u64, cluster.client()?);
+    let batch = BATCH as u64;
+    let client = cluster.client()?;
     let load = Load::closed(Endpoint::Batch, 4, tasks / batch, Duration::from_secs(120));
     let body = move |n: u64| (n * batch..(n + 1) * batch).map(line).collect::<String>().into();
     ensure!(load.run(&cluster.endpoints(), body).await?.tasks == tasks, "not all tasks were created");
     let percent = async || {
         settle(&cluster).await?;
-        let (before, started) = (cluster.cpu()?, Instant::now());
+        let before = cluster.cpu()?;
+        let started = Instant::now();
         sleep(Duration::from_secs(seconds)).await;
         anyhow::Ok((cluster.cpu()? - before).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
     };

@@ -64,7 +64,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     cluster.wait_all_ready(READY).await?;
     let all = count + MARKERS;
     let (caught_up, on_time) = tokio::join!(catch_up(&cluster, all, began), steady(&cluster, AHEAD, seconds));
-    let ((took, rss_mib), on_time) = (caught_up?, on_time?);
+    let (took, rss_mib) = caught_up?;
+    let on_time = on_time?;
     let fired = cluster.leader_view(READY).await?.live_runs;
     ensure!(fired >= all, "only {fired} of {all} tasks have fired");
     check_order(&cluster).await?;
@@ -96,7 +97,8 @@ async fn submit_tasks(
         let spec: TaskSpec = serde_json::from_str(&task_json(url, due(marker * count / MARKERS)))?;
         client.put_task(&name(marker), &spec, Condition::None).await.context("submitting a marker task")?;
     }
-    let (url, requests) = (url.to_owned(), count / BATCH as u64);
+    let url = url.to_owned();
+    let requests = count / BATCH as u64;
     let load = Load::closed(Endpoint::Batch, CONNECTIONS, requests, within);
     let body = move |n: u64| batch_json(&url, (n * BATCH as u64..(n + 1) * BATCH as u64).map(due));
     let submitted = load.run(&cluster.endpoints(), body).await?;

@@ -64,7 +64,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let refused = Row::new(REFUSAL, flooded.rejections.p99_ms(), "ms (p99)").latencies(&flooded.rejections);
     let late = Row::new(LATENESS, lateness.p99_ms(), "ms (p99)").latencies(&lateness);
     let recovery_row = Row::new(RECOVERY, recovery.as_secs_f64(), "s");
-    let (accepted, rejections) = (flooded.requests, flooded.rejections.len());
+    let accepted = flooded.requests;
+    let rejections = flooded.rejections.len();
     let detail = format!(
         "{CONNECTIONS} connections offer {OVERLOAD_FACTOR:.0} times the peak rate: {flooded_rate:.0} tasks/s \
          accepted; a closed loop reached {before:.0} before and {after:.0} after; {accepted} batches accepted, \
@@ -98,7 +99,8 @@ async fn beside_other_work(
     within: Duration,
     body: impl Fn(u64) -> Bytes + Send + Sync + 'static,
 ) -> Result<Phase> {
-    let (nodes, receiver) = (cluster.endpoints(), Receiver::start()?);
+    let nodes = cluster.endpoints();
+    let receiver = Receiver::start()?;
     let start = clock::now().saturating_add(AHEAD.into());
     let count = within.as_secs() * DUE_PER_SECOND;
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / DUE_PER_SECOND))).collect();
@@ -117,7 +119,8 @@ async fn beside_other_work(
 
 /// Times claims at each node in turn. One that is refused counts with the time that its refusal took.
 async fn time_claims(nodes: &[String], within: Duration) -> Result<Latencies> {
-    let (mut latencies, end) = (Latencies::default(), Instant::now() + within);
+    let mut latencies = Latencies::default();
+    let end = Instant::now() + within;
     for number in (0..nodes.len()).cycle().take_while(|_| Instant::now() < end) {
         let mut worker = BenchWorker::connect(nodes, number).await?;
         let started = Instant::now();

@@ -37,7 +37,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
         (false, true) => &[100_000, 1_000_000, 10_000_000],
     };
     let mut cluster = options.cluster().await?;
-    let (mut rows, mut rss) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut rss = Vec::new();
     let mut placed = 0;
     for (index, size) in sizes.iter().enumerate() {
         fill(&cluster, placed, *size).await?;

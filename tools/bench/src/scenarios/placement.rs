@@ -85,7 +85,9 @@ impl Leftovers {
             let pid = cluster.node(id).pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
             processes.push(pid.with_context(|| format!("node {id} is not running"))?);
         }
-        let (mut files, mut zombies, mut next) = (0, 0, 0);
+        let mut files = 0;
+        let mut zombies = 0;
+        let mut next = 0;
         while let Some(pid) = processes.get(next).copied() {
             next += 1;
             let proc = format!("/proc/{}", pid.as_raw_nonzero());
@@ -216,7 +218,8 @@ async fn slow_rate(cluster: &ProcessCluster, count: usize) -> Result<f64> {
 
 /// Waits until the shards are spread evenly over `nodes` nodes.
 async fn wait_for_even_shards(cluster: &ProcessCluster, nodes: usize) -> Result<()> {
-    let (deadline, expected) = (Instant::now() + READY, 256 / nodes as u32);
+    let deadline = Instant::now() + READY;
+    let expected = 256 / nodes as u32;
     loop {
         let view = cluster.leader_view(READY).await?;
         let counts: Vec<u32> = view.nodes.iter().map(|node| node.shards).collect();
@@ -250,7 +253,8 @@ fn ahead(count: u64) -> Duration {
 /// Measures the lateness of deliveries at a steady rate.
 async fn paced(cluster: &ProcessCluster, per_second: u64, seconds: u64) -> Result<Latencies> {
     let receiver = Receiver::start()?;
-    let (count, ahead) = (per_second * seconds, ahead(per_second * seconds));
+    let count = per_second * seconds;
+    let ahead = ahead(per_second * seconds);
     let start = clock::now().saturating_add(ahead.into());
     let times: Vec<Timestamp> = (0..count).map(|n| start.saturating_add(Millis(n * 1000 / per_second))).collect();
     let placed = submit_due(cluster, &receiver.url(), times, ahead).await?;

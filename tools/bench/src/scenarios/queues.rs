@@ -79,7 +79,8 @@ async fn drain_queue(
     max: u32,
     fails_one_in: Option<usize>,
 ) -> Result<(Duration, u64)> {
-    let (done, nodes) = (Arc::new(AtomicU64::new(0)), cluster.endpoints());
+    let done = Arc::new(AtomicU64::new(0));
+    let nodes = cluster.endpoints();
     let mut connected = Vec::new();
     for number in 0..workers {
         let mut worker = BenchWorker::connect(&nodes, number).await?;
@@ -161,7 +162,8 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     let seconds = options.size(20, 3);
     let cluster = options.cluster().await?;
     put_queue(&cluster, QueueSettings::default()).await?;
-    let (count, start) = (PER_SECOND * seconds, clock::now().saturating_add(Millis(5000)));
+    let count = PER_SECOND * seconds;
+    let start = clock::now().saturating_add(Millis(5000));
     let body = move |n: u64| {
         let line = |n: u64| {
             let at = start.saturating_add(Millis(n * 1000 / PER_SECOND));
@@ -176,10 +178,12 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
         "tasks were not all submitted before the first was due ({} created)",
         placed.tasks
     );
-    let (left, nodes) = (Arc::new(AtomicU64::new(count)), cluster.endpoints());
+    let left = Arc::new(AtomicU64::new(count));
+    let nodes = cluster.endpoints();
     let mut work = JoinSet::new();
     for number in 0..WORKERS {
-        let (mut worker, left) = (BenchWorker::connect(&nodes, number).await?, left.clone());
+        let mut worker = BenchWorker::connect(&nodes, number).await?;
+        let left = left.clone();
         work.spawn(async move {
             let mut late = Latencies::default();
             while left.load(Ordering::Relaxed) > 0 {
@@ -206,13 +210,15 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Measures the CPU and memory that idle, long-polling workers cost.
 pub async fn idle(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (workers, watched) = (options.size(10_000, 1000), Duration::from_secs(options.size(25, 5)));
+    let workers = options.size(10_000, 1000);
+    let watched = Duration::from_secs(options.size(25, 5));
     // Each worker has its own connection.
     raise_file_limit()?;
     let cluster = options.cluster().await?;
     put_queue(&cluster, QueueSettings::default()).await?;
     sleep(Duration::from_secs(2)).await;
-    let (before_mib, cpu) = (largest_rss_mib(&cluster)?, cluster.cpu()?);
+    let before_mib = largest_rss_mib(&cluster)?;
+    let cpu = cluster.cpu()?;
     sleep(watched).await;
     let alone = cluster.cpu()? - cpu;
     let nodes = cluster.endpoints();
@@ -243,7 +249,8 @@ pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     let (count, watched) = options.size((100_000, Duration::from_secs(30)), (10_000, Duration::from_secs(5)));
     let cluster = options.cluster().await?;
     fill(&cluster, count, |n| format!("key-{}", n % 200)).await?;
-    let (claims, nodes) = (Arc::new(Mutex::new(Vec::new())), cluster.endpoints());
+    let claims = Arc::new(Mutex::new(Vec::new()));
+    let nodes = cluster.endpoints();
     let rate = format!("{PER_SECOND}/s").parse().ok();
     put_queue(&cluster, QueueSettings { rate, ..QueueSettings::default() }).await?;
     let mut work = JoinSet::new();
@@ -252,7 +259,8 @@ pub async fn rate(options: &BenchOptions) -> Result<Vec<Row>> {
     }
     // Let the initial burst allowance drain.
     sleep(Duration::from_secs(1)).await;
-    let (begun, cpu) = (Instant::now(), cluster.cpu()?);
+    let begun = Instant::now();
+    let cpu = cluster.cpu()?;
     sleep(watched).await;
     let cpu = (cluster.cpu()? - cpu).as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
     ensure!(work.try_join_next().is_none(), "a worker failed");
@@ -276,7 +284,8 @@ fn lock(claims: &Mutex<Vec<ClaimSample>>) -> MutexGuard<'_, Vec<ClaimSample>> {
 fn claimed_per_second(claims: &[ClaimSample], since: Instant) -> Option<f64> {
     let mut claims: Vec<ClaimSample> = claims.iter().filter(|(at, _)| *at >= since).copied().collect();
     claims.sort();
-    let ((first, _), (last, _)) = (claims.first()?, claims.last()?);
+    let (first, _) = claims.first()?;
+    let (last, _) = claims.last()?;
     let runs: usize = claims.iter().skip(1).map(|(_, runs)| runs).sum();
     (last > first).then(|| runs as f64 / (*last - *first).as_secs_f64())
 }
@@ -315,7 +324,8 @@ pub async fn fairness(options: &BenchOptions) -> Result<Vec<Row>> {
 async fn serve_small(cluster: &ProcessCluster) -> Result<Duration> {
     let mut worker = BenchWorker::connect(&cluster.endpoints(), 0).await?;
     put_queue(cluster, QueueSettings::default()).await?;
-    let (begun, mut left) = (Instant::now(), 500);
+    let begun = Instant::now();
+    let mut left = 500;
     while left > 0 {
         let runs = worker.claim(1, Millis(1000)).await?;
         ensure!(!runs.is_empty(), "{left} runs of small keys were never claimed");

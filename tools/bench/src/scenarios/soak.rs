@@ -66,7 +66,9 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     let started = Instant::now();
     let cpu_before = cluster.cpu()?;
     let mut samples: Vec<Sample> = Vec::new();
-    let (mut fires, mut lateness, mut submits) = (0, Latencies::default(), Latencies::default());
+    let mut fires = 0;
+    let mut lateness = Latencies::default();
+    let mut submits = Latencies::default();
     let mut late = Latencies::default();
     let mut second = interval(Duration::from_secs(1));
     second.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -104,7 +106,8 @@ pub async fn measure(options: &BenchOptions) -> Result<Vec<Row>> {
     );
     let row = |name: &str, unit, what: &str, of: fn(&Sample) -> f64| {
         let steady = &samples[samples.len() / 4..];
-        let (first, last) = (steady.first().map_or(0.0, of), steady.last().map_or(0.0, of));
+        let first = steady.first().map_or(0.0, of);
+        let last = steady.last().map_or(0.0, of);
         let points: Vec<(f64, f64)> = steady.iter().map(|sample| (sample.hours, of(sample))).collect();
         Row::new(name, slope(&points), unit).detail(format!("{what}: {first:.1} after warm-up, {last:.1} at the end"))
     };
@@ -130,7 +133,8 @@ struct Sample {
 fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let mean = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / count;
-    let (x, y) = (mean(|point| point.0), mean(|point| point.1));
+    let x = mean(|point| point.0);
+    let y = mean(|point| point.1);
     let spread: f64 = points.iter().map(|point| (point.0 - x).powi(2)).sum();
     if points.len() < 2 || spread == 0.0 {
         return 0.0;
@@ -225,7 +229,8 @@ async fn delete(client: &Client, task: TaskId, next: Option<Timestamp>) -> Resul
 
 /// Builds a batch of tasks that recur from `at(n)` on, and retain finished runs for a minute.
 fn batch(url: &str, count: u64, at: impl Fn(u64) -> Timestamp) -> Bytes {
-    let (mut lines, period) = (String::new(), PERIOD.0 / 1000);
+    let mut lines = String::new();
+    let period = PERIOD.0 / 1000;
     for n in 0..count {
         let start = at(n);
         // Writing into a string cannot fail.

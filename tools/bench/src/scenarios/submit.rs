@@ -80,9 +80,11 @@ pub async fn secured(options: &BenchOptions) -> Result<Vec<Row>> {
 
 /// Compares single submits over gRPC with those over HTTP.
 pub async fn over_grpc(options: &BenchOptions) -> Result<Vec<Row>> {
-    let (plain, other, now) = (options.cluster().await?, options.cluster().await?, clock::now());
-    let (nodes, request) =
-        (other.endpoints(), |n| grpc::message(&[(3, task_json(URL, far_future(now, n)).as_bytes())]));
+    let plain = options.cluster().await?;
+    let other = options.cluster().await?;
+    let now = clock::now();
+    let nodes = other.endpoints();
+    let request = |n| grpc::message(&[(3, task_json(URL, far_future(now, n)).as_bytes())]);
     let requests: Vec<Bytes> = (0..SINGLE_BODIES).map(request).collect();
     let over_grpc = |_, within| {
         let requests = requests.clone();
@@ -97,7 +99,8 @@ pub async fn over_grpc(options: &BenchOptions) -> Result<Vec<Row>> {
 /// Compares single submits with writes of the same bytes to etcd. There is no row if etcd is not installed.
 pub async fn beside_etcd(options: &BenchOptions) -> Result<Vec<Row>> {
     let Some(etcd) = Etcd::start(&options.scratch).await? else { return Ok(Vec::new()) };
-    let (cluster, task) = (options.cluster().await?, task_json(URL, far_future(clock::now(), 0)));
+    let cluster = options.cluster().await?;
+    let task = task_json(URL, far_future(clock::now(), 0));
     let write = |turn, within| etcd.write(turn, task.clone(), 64, within);
     let [(rate, latencies), (writes, _)] = in_turns(options, &cluster, write).await?;
     let detail = format!("{rate:.0} tasks/s, {writes:.0} writes/s to three members of etcd, measured alternately");

@@ -54,7 +54,8 @@ impl BenchWorker {
         let (mut finished, mut claimed): (Vec<Held>, Vec<Held>) = Default::default();
         for number in 0_u64.. {
             let mut request = ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]);
-            (request.claim_id, request.wait) = (Some(number.to_string()), Millis::from_secs(10));
+            request.claim_id = Some(number.to_string());
+            request.wait = Millis::from_secs(10);
             request.completions = finished.iter().map(success).collect();
             request.heartbeats = claimed.iter().map(heartbeat).collect();
             let response: ClaimResponse = self.post(CLAIMS, &request).await?;

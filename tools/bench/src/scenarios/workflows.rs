@@ -97,10 +97,13 @@ impl Bench {
 
     /// Triggers the runs, waits until all have ended, and then checks them.
     async fn round(&self, task: &str, graph: &Graph, runs: usize) -> Result<Round> {
-        let (steps, meter, started) = (graph.size() * runs, Meter::read(&self.cluster).await?, Instant::now());
+        let steps = graph.size() * runs;
+        let meter = Meter::read(&self.cluster).await?;
+        let started = Instant::now();
         let runs = try_join_all((0..runs).map(|_| trigger(&self.leader, task))).await?;
         let ended = self.wait_until_ended(steps).await;
-        let (took, step_cost) = (started.elapsed(), meter.cost(&self.cluster, steps as u64).await?);
+        let took = started.elapsed();
+        let step_cost = meter.cost(&self.cluster, steps as u64).await?;
         explain(ended, try_join_all(runs.iter().map(|run| succeeded(&self.leader, *run))).await)?;
         graph.check(&runs, &self.workers.take())?;
         Ok(Round { steps, took, step_cost })
@@ -172,9 +175,11 @@ async fn compare(options: &BenchOptions, name: &str, graph: &Graph, reference: &
 pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
     const IN_FLIGHT: usize = 128;
     const SAMPLES: usize = 100;
-    let (count, watched) = (options.size(100_000, 5000), Duration::from_secs(options.size(25, 5)));
+    let count = options.size(100_000, 5000);
+    let watched = Duration::from_secs(options.size(25, 5));
     let cluster = options.cluster().await?;
-    let (client, nodes) = (cluster.client()?, node_clients(&cluster)?);
+    let client = cluster.client()?;
+    let nodes = node_clients(&cluster)?;
     let tasks = [("sleep", Step::sleep(Millis::from_days(1))), ("signal", Step::signal(Signal::default()))];
     for (name, step) in &tasks {
         let last = Step::sleep(Millis(0)).needs(["wait"]);
@@ -205,7 +210,8 @@ pub async fn waiting(options: &BenchOptions) -> Result<Vec<Row>> {
 /// percentage of a core.
 async fn at_rest(cluster: &ProcessCluster, watched: Duration) -> Result<(Vec<f64>, f64)> {
     settle(cluster).await?;
-    let (begun, cpu) = (Instant::now(), cluster.cpu()?);
+    let begun = Instant::now();
+    let cpu = cluster.cpu()?;
     sleep(watched).await;
     let per_cent = (cluster.cpu()? - cpu).as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
     let rss = cluster.ids().into_iter().map(|id| Ok(cluster.node(id).rss_bytes()? as f64 / MIB));

@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_join_needs_the_whole_layer() {
-        let (first, second) = ("s000-000", "s000-001");
+        let first = "s000-000";
+        let second = "s000-001";
         let expected = Graph::new(&[(first, &[]), (second, &[]), ("s001-000", &[first, second])]);
         assert_eq!(Graph::layered(&[2, 1], 2), expected);
     }

@@ -30,12 +30,16 @@ impl Workers {
     {
         let first = clients.first().context("the workers need at least one client")?;
         first.put_queue(QUEUE, &QueueSettings::default()).await.context("creating the queue for steps")?;
-        let (executions, last_error) = (watch::Sender::new(Vec::new()), watch::Sender::new(None));
+        let executions = watch::Sender::new(Vec::new());
+        let last_error = watch::Sender::new(None);
         let mut tasks = JoinSet::new();
         for (number, client) in clients.iter().enumerate() {
-            let (executions, last_error, work) = (executions.clone(), last_error.clone(), work.clone());
+            let executions = executions.clone();
+            let last_error = last_error.clone();
+            let work = work.clone();
             let handler = move |job: Job| {
-                let (executions, work) = (executions.clone(), work.clone());
+                let executions = executions.clone();
+                let work = work.clone();
                 async move {
                     let step = job.workflow().ok_or_else(|| JobError::new("the claim names no step").never())?;
                     work(&step.step).await;
@@ -55,7 +59,8 @@ impl Workers {
         let mut executions = self.executions.subscribe();
         let waited = timeout(within, executions.wait_for(|all| all.len() >= count)).await.map(drop);
         waited.ok().with_context(|| {
-            let (done, seconds) = (self.executions.borrow().len(), within.as_secs());
+            let done = self.executions.borrow().len();
+            let seconds = within.as_secs();
             let error = self.last_error.borrow().clone().unwrap_or_else(|| "none".into());
             format!("only {done} of {count} steps were executed in {seconds} s (last error of a worker: {error})")
         })

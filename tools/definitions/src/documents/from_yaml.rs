@@ -121,7 +121,9 @@ impl<'a> Reader<'a, '_> {
 
     /// Reads a mapping. Merged fields take the place of `<<`, unless the mapping or an earlier merge has their key.
     fn object(&mut self) -> Result<Value, SyntaxError> {
-        let (mut fields, mut keys, mut merged) = (Vec::new(), BTreeSet::new(), 0..0);
+        let mut fields = Vec::new();
+        let mut keys = BTreeSet::new();
+        let mut merged = 0..0;
         loop {
             let (key, is_plain, offset) = match self.next_event()? {
                 (Event::MappingEnd { .. }, _) => break,
@@ -206,8 +208,8 @@ fn unquoted_value(text: &str) -> Result<String, String> {
         "no" | "No" | "NO" | "off" | "Off" | "OFF" => return ambiguous("false"),
         _ => {}
     }
-    let (sign, unsigned) =
-        (if text.starts_with('-') { "-" } else { "" }, text.strip_prefix(['-', '+']).unwrap_or(text));
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let unrepresentable = || format!("JSON cannot represent the number {text}; write \"{text}\" for a string");
     if matches!(unsigned, ".inf" | ".Inf" | ".INF" | ".nan" | ".NaN" | ".NAN") {
         return Err(unrepresentable());
@@ -229,7 +231,8 @@ fn unquoted_value(text: &str) -> Result<String, String> {
     if whole.len() > 1 && whole.starts_with('0') {
         return ambiguous_number("leading zeros");
     }
-    let (whole, point) = (if whole.is_empty() { "0" } else { whole }, if fraction.is_empty() { "" } else { "." });
+    let whole = if whole.is_empty() { "0" } else { whole };
+    let point = if fraction.is_empty() { "" } else { "." };
     Ok(format!("{sign}{whole}{point}{fraction}{exponent}"))
 }
 

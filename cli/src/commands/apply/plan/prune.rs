@@ -139,7 +139,8 @@ impl Plan {
                 None => steps.push(Step { action: Action::Delete, kind, name: name.clone() }),
             }
         }
-        let (count, total) = (steps.len() - before, current.members(set).count());
+        let count = steps.len() - before;
+        let total = current.members(set).count();
         let why = match definitions.empty_files.first() {
             _ if 3 * count > total => "more than a third needs --force".to_owned(),
             Some(file) if count > 0 => format!("{file} is empty, so remove it or use --force"),

@@ -48,7 +48,8 @@ impl Plan {
 
     /// Reads the cluster's brokers if the files need any, and checks those that sources and tasks name.
     async fn check_brokers(&mut self, client: &Client, faults: &mut Faults) -> Result<(), Failure> {
-        let (defined, mut users) = (&self.definitions.resources, Vec::new());
+        let defined = &self.definitions.resources;
+        let mut users = Vec::new();
         for Defined { value, document } in defined.values() {
             if let Resource::Source(source) = value {
                 users.push((&source.broker, document, "broker"));

@@ -21,7 +21,8 @@ impl Plan {
     pub(super) async fn add_warnings(&mut self, client: &Client, checked: &BTreeSet<String>) -> Result<(), Failure> {
         let Self { definitions, current, warnings, steps, .. } = self;
         // One task is enough to ask the cluster about each secret, plug-in and command.
-        let (mut asked, mut samples) = (BTreeSet::new(), Vec::new());
+        let mut asked = BTreeSet::new();
+        let mut samples = Vec::new();
         for (name, task) in &definitions.tasks {
             let mut is_sample = false;
             for reference in task.value.spec.references() {

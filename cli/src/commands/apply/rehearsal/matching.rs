@@ -85,7 +85,8 @@ fn match_neighbours(entries: &mut [Entry]) {
 
 /// Returns the milliseconds to the next entry, if one of the two is lost and the other gained.
 fn distance_to_next(entries: &[Entry], index: usize) -> Option<u64> {
-    let (first, second) = (entries.get(index)?, entries.get(index + 1)?);
+    let first = entries.get(index)?;
+    let second = entries.get(index + 1)?;
     let is_pair = (is_lost(first) && is_gained(second)) || (is_gained(first) && is_lost(second));
     is_pair.then(|| second.0.since(first.0).0)
 }

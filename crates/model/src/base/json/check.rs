@@ -129,17 +129,20 @@ impl<'de> Visitor<'de> for DepthVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Depth, A::Error> {
-        let (mut deepest, mut index) = (0, 0);
+        let mut deepest = 0;
+        let mut index = 0;
         while let Some(Depth(depth)) =
             items.next_element().map_err(|error| prepend_path(format_args!("[{index}]"), error))?
         {
-            (deepest, index) = (depth.max(deepest), index + 1);
+            deepest = depth.max(deepest);
+            index = index + 1;
         }
         Ok(Depth(deepest + 1))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Depth, A::Error> {
-        let (mut deepest, mut seen) = (0, BTreeSet::new());
+        let mut deepest = 0;
+        let mut seen = BTreeSet::new();
         while let Some(field) = fields.next_key::<FieldName<'de>>()?.map(|FieldName(name)| name) {
             // The reserved name is reported like a duplicate, on its first occurrence.
             if seen.contains(&field) || field == RAW {

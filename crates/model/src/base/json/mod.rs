@@ -130,7 +130,8 @@ fn compact(mut text: String) -> Json {
     if is_compact(&text) {
         return Json(Arc::new(text));
     }
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut in_string = false;
+    let mut is_escaped = false;
     let keep = |c: char| {
         let escapes = in_string && !is_escaped && c == '\\';
         in_string ^= c == '"' && !is_escaped;

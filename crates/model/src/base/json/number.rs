@@ -3,7 +3,10 @@
 /// Replaces each number in a JSON text with the result of `replace`.
 pub fn map_numbers(text: &str, replace: impl Fn(&str) -> String) -> String {
     let bytes = text.as_bytes();
-    let (mut out, mut from, mut at, mut in_string) = (String::with_capacity(text.len()), 0, 0, false);
+    let mut out = String::with_capacity(text.len());
+    let mut from = 0;
+    let mut at = 0;
+    let mut in_string = false;
     while let Some(byte) = bytes.get(at) {
         match byte {
             b'\\' if in_string => at += 1,
@@ -13,7 +16,8 @@ pub fn map_numbers(text: &str, replace: impl Fn(&str) -> String) -> String {
                 let end = at + bytes[at..].iter().take_while(is_number_byte).count();
                 out.push_str(&text[from..at]);
                 out.push_str(&replace(&text[at..end]));
-                (from, at) = (end, end);
+                from = end;
+                at = end;
                 continue;
             }
             _ => {}

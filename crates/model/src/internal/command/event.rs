@@ -229,8 +229,8 @@ impl SourceRead {
         revision: LogPosition,
         position: Result<SourcePosition, String>,
     ) -> Self {
-        let (name, (messages, client_id, rejected, gaps, warning, caught_up_in)) =
-            (name.to_owned(), Default::default());
+        let name = name.to_owned();
+        let (messages, client_id, rejected, gaps, warning, caught_up_in) = Default::default();
         let (sent_at, behind_since, superseded) = Default::default();
         Self {
             name,

@@ -361,7 +361,8 @@ mod tests {
             let mut bytes = Vec::new();
             encode_body(&work, &mut bytes);
             assert_eq!(decode_body::<QueuedRun>("work", &bytes).unwrap(), work);
-            (work.released, work.begun) = (Some(Token(7)), true);
+            work.released = Some(Token(7));
+            work.begun = true;
             bytes
         };
         let [base, extended] = [encode(), encode()];

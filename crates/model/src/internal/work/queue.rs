@@ -46,7 +46,8 @@ impl Versioned for Queue {
 
 impl Queue {
     pub fn new(now: Timestamp, settings: QueueSettings) -> Self {
-        let (bucket, turns) = (Bucket { millionths: 0, at: Timestamp::MIN }, BTreeMap::new());
+        let bucket = Bucket { millionths: 0, at: Timestamp::MIN };
+        let turns = BTreeMap::new();
         Self {
             created_at: now,
             settings,
@@ -182,7 +183,8 @@ mod tests {
             assert_eq!(decode_body::<QueueSettings>("settings", &bytes).unwrap(), settings);
             bytes
         };
-        let (defaults, span) = (QueueSettings::default(), Some(Millis::from_secs(9)));
+        let defaults = QueueSettings::default();
+        let span = Some(Millis::from_secs(9));
         assert_eq!(encode(defaults), [0, 0, 0]);
         assert_eq!(encode(QueueSettings { lost_after: span, ..defaults }), [255, 0, 0, 0, 251, 35, 40]);
         assert_eq!(encode(QueueSettings { retention: span, ..defaults }), [255, 0, 0, 0, 255, 0, 251, 35, 40]);
@@ -200,7 +202,8 @@ mod tests {
         let mut queue = Queue::new(at(0), QueueSettings { rate: Some(rate), ..QueueSettings::default() });
         assert_eq!(queue.allows(at(0)), 250, "a full bucket holds one burst");
         for max in [1, u64::MAX] {
-            let (mut claimed, mut claims) = (0, 0);
+            let mut claimed = 0;
+            let mut claims = 0;
             for now in 0..10_000 {
                 queue.bucket = queue.bucket.filled(rate, at(now));
                 let taken = queue.allows(at(now)).min(max);

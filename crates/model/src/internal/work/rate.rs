@@ -40,7 +40,8 @@ impl FromStr for Rate {
             return Err(error());
         }
         let per = if per.starts_with(|c: char| c.is_ascii_digit()) { per.to_owned() } else { format!("1{per}") };
-        let (count, per) = (count.parse().map_err(|_| error())?, per.parse::<Millis>().map_err(|_| error())?);
+        let count = count.parse().map_err(|_| error())?;
+        let per = per.parse::<Millis>().map_err(|_| error())?;
         if count == 0 || per.0 == 0 || per > Millis::from_days(1) {
             return Err(error());
         }

@@ -200,7 +200,8 @@ impl Action {
         }
         let kind = match (&step.target, &step.task, &step.signal) {
             (Some(target), _, _) => {
-                let (defaults, plain) = (&workflow.defaults, TaskSpec::plain(Vec::new(), target.clone()));
+                let defaults = &workflow.defaults;
+                let plain = TaskSpec::plain(Vec::new(), target.clone());
                 ActionKind::Target(Box::new(TaskSpec {
                     priority: step.priority.or(defaults.priority).unwrap_or(task.priority),
                     retry: step.retry.or(defaults.retry).unwrap_or_default(),
@@ -216,7 +217,8 @@ impl Action {
             (None, None, Some(signal)) => ActionKind::Signal(signal.clone()),
             (None, None, None) => ActionKind::Sleep(step.sleep.unwrap_or_default()),
         };
-        let (repeat, retry) = (step.repeat.clone(), step.retry.filter(|_| step.task.is_some()));
+        let repeat = step.repeat.clone();
+        let retry = step.retry.filter(|_| step.task.is_some());
         let mut action = Self { kind, with: step.with.clone(), timeout: step.timeout, repeat, retry };
         // The labels are needed only by templates.
         if let ActionKind::Target(spec) = &mut action.kind
@@ -295,8 +297,10 @@ impl CompiledWorkflow {
             cleanup_timeout: workflow.cleanup_timeout,
         };
         for number in graph.order {
-            let (step, needs) = (number as u32, &graph.needs[number]);
-            let (join, priority) = (definitions[number].1.join, steps[number].0.priority);
+            let step = number as u32;
+            let needs = &graph.needs[number];
+            let join = definitions[number].1.join;
+            let priority = steps[number].0.priority;
             for need in needs {
                 steps[*need].1.successors.push(Successor { step, needs: needs.len() as u32, join, priority });
                 steps[*need].0.races |= join == Join::First;

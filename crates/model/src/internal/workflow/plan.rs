@@ -176,7 +176,8 @@ impl StopReason {
 impl WorkFacts {
     /// Describes a step or an item that would now get the input with this hash. `None` means that it leaves the plan.
     pub fn of(run: &WorkflowRun, step: NumberedStep<'_>, row: &StepRow, input: Option<EventKey>) -> Self {
-        let (StepRow { record, work, history, .. }, options) = (row, &run.recovery.options);
+        let StepRow { record, work, history, .. } = row;
+        let options = &run.recovery.options;
         let kind = match step.action.kind {
             ActionKind::Signal(_) => WorkKind::Approval,
             ActionKind::Task(_) if record.holds_latest && !(record.is_shared && record.stands) => WorkKind::Child,

@@ -62,7 +62,8 @@ impl StepRow {
 
     /// Returns the record that a retry takes over from this row of `step`, as it was before any undo.
     pub fn carried_record(&self, step: &CompiledStep) -> StepRecord {
-        let (record, has_succeeded) = (&self.record, self.stage.state() == StepState::Succeeded);
+        let record = &self.record;
+        let has_succeeded = self.stage.state() == StepState::Succeeded;
         StepRecord {
             stands: self.stands(),
             output_bytes: if has_succeeded { self.output_bytes } else { record.output_bytes },

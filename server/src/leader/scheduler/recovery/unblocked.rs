@@ -64,14 +64,18 @@ mod tests {
 
     /// Starts a run of the task `a`.
     fn start() -> Command {
-        let (namespace, what) = ("default".to_owned(), RunSource::Task("a".into()));
-        let (payload, carried) = (Some(Json::from_value(&7.into())), RunContext::default());
+        let namespace = "default".to_owned();
+        let what = RunSource::Task("a".into());
+        let payload = Some(Json::from_value(&7.into()));
+        let carried = RunContext::default();
         Command::StartRun(Box::new(StartRun { namespace, what, payload, carried, idempotency: None, options: None }))
     }
 
     /// Updates the task `a`, then runs recovery.
     async fn update_and_recover(node: &OneNode, spec: TaskSpec) {
-        let (task, mode, begins) = (named("a"), PutMode::Upsert, TaskStatus::Active);
+        let task = named("a");
+        let mode = PutMode::Upsert;
+        let begins = TaskStatus::Active;
         let put =
             PutTask { task, spec, mode, begins, idempotency: None, prepared: None, author: None, rollback_of: None };
         node.write(Command::PutTask(Box::new(put))).await;

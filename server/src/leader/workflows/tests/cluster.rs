@@ -71,8 +71,9 @@ impl Cluster {
     }
 
     pub fn start(&mut self, what: RunSource, payload: Option<&Value>) -> Reply {
-        let (namespace, payload, carried) =
-            (DEFAULT_NAMESPACE.into(), payload.map(Json::from_value), Default::default());
+        let namespace = DEFAULT_NAMESPACE.into();
+        let payload = payload.map(Json::from_value);
+        let carried = Default::default();
         self.run(Command::StartRun(Box::new(StartRun {
             namespace,
             what,

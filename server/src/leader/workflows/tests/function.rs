@@ -80,7 +80,8 @@ impl Order<'_> {
     }
 
     fn write(&self, name: &str, input: &Value, change: StepChange) -> StepWrite {
-        let (run, input) = (self.run(), Json::from_value(input));
+        let run = self.run();
+        let input = Json::from_value(input);
         let cause = WorkCause::Step { of: run.work_id(), name, part: StepPart::Whole, round: 0, payload: Some(&input) };
         StepWrite { name: name.into(), key: cause.id(run.task).to_string(), took: Millis(0), change }
     }
@@ -177,7 +178,8 @@ impl Order<'_> {
     }
 
     fn deliver(&mut self, child: &Run) -> Verdict {
-        let (id, input) = (child.work_id(), self.payload(child));
+        let id = child.work_id();
+        let input = self.payload(child);
         self.books.receive(id, "pay", &input)?;
         let choice = self.choose("pay", &["answered", "refused", "answer lost", "cancelled"]);
         if choice != "refused" {
@@ -254,7 +256,8 @@ impl Order<'_> {
             }
         }
         self.resend_approval()?;
-        let (effects, rows) = (&self.books.effects, self.rows());
+        let effects = &self.books.effects;
+        let rows = self.rows();
         let names: Vec<&str> = effects.iter().map(|effect| effect.name.as_str()).collect();
         let allowed: &[&str] = if self.is_undone() { &["draft"] } else { &["draft", "pay", "mail"] };
         require(allowed.starts_with(&names), || format!("the effects are {effects:?}"))?;
@@ -278,7 +281,8 @@ impl Order<'_> {
         for row in self.rows().into_iter().filter(|row| row.is_in_doubt) {
             let receipt = if row.name == "undo" { self.is_undone().then_some(0) } else { self.books.newest(&row.name) };
             let mut request = SettleRequest::new(receipt.is_some());
-            (request.step, request.output) = (Some(row.name), receipt.map(|receipt| Json::from_value(&receipt.into())));
+            request.step = Some(row.name);
+            request.output = receipt.map(|receipt| Json::from_value(&receipt.into()));
             assert_eq!(self.cluster.act(self.run().id, WorkflowAction::Settle(request)), Reply::Done);
         }
     }
@@ -327,9 +331,11 @@ fn enumerate(depth: usize, variant: Variant) -> Result<usize, String> {
         ("pay", r#"{"target": {"http": {"url": "http://shop/", "capture": true}}}"#),
         ("order", r#"{"target": {"queue": {"name": "q"}}, "durable": {"calls": ["pay"]}}"#),
     ];
-    let (tasks, engine) = (tasks.map(|(name, spec)| (name, serde_json::from_str(spec).unwrap())), Engine::default());
+    let tasks = tasks.map(|(name, spec)| (name, serde_json::from_str(spec).unwrap()));
+    let engine = Engine::default();
     enumerate_choices(depth, |choose| {
-        let (cluster, (books, runs, story)) = (Cluster::new(Level::NEWEST, &engine, &tasks), Default::default());
+        let cluster = Cluster::new(Level::NEWEST, &engine, &tasks);
+        let (books, runs, story) = Default::default();
         let mut order = Order { cluster, books, choose: Some(choose), variant, runs, replaced: None, story };
         order.play().map_err(|problem| format!("{problem}\n{}", order.story.join("\n")))
     })

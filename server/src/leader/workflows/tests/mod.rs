@@ -49,7 +49,8 @@ fn items(per_item: bool) -> Graph {
     let mut book = with_undo("book", call(&[], json!({"item": "item"})));
     book["for_each"] = json!({"items": "payload.items", "parallel": 1});
     if per_item {
-        (book["undo"]["per_item"], book["undo"]["with"]) = (json!(true), json!({"undo": "output"}));
+        book["undo"]["per_item"] = json!(true);
+        book["undo"]["with"] = json!({"undo": "output"});
     }
     graph(&json!({"book": book, "ship": call(&["book"], json!({}))}), &[("book", true), ("ship", false)])
 }
@@ -123,15 +124,18 @@ fn enumerate_choices(
     follow: impl Fn(&mut dyn FnMut(usize) -> usize) -> Verdict,
 ) -> Result<usize, String> {
     // Each choice so far, with its number of options.
-    let (mut path, mut count) = (Vec::<(usize, usize)>::new(), 0);
+    let mut path = Vec::<(usize, usize)>::new();
+    let mut count = 0;
     loop {
-        let (mut position, mut used) = (0, 0);
+        let mut position = 0;
+        let mut used = 0;
         follow(&mut |options| {
             if position == path.len() {
                 path.push((0, if used < depth { options } else { 1 }));
             }
             let (choice, _) = path[position];
-            (position, used) = (position + 1, used + usize::from(choice > 0));
+            position = position + 1;
+            used = used + usize::from(choice > 0);
             choice
         })?;
         count += 1;
@@ -145,7 +149,8 @@ fn enumerate_choices(
 fn sample(graph: &Graph, earlier: Level, count: u64) -> Verdict {
     let engine = Engine::default();
     (0..count).try_for_each(|mut state| {
-        let (first, mut used) = (if state % 4 == 0 { earlier } else { Level::NEWEST }, 0);
+        let first = if state % 4 == 0 { earlier } else { Level::NEWEST };
+        let mut used = 0;
         follow(graph, &engine, [first, Level::NEWEST], true, &mut |options| {
             state = xxhash_rust::xxh3::xxh3_64(&state.to_le_bytes());
             // A person mostly acts, and a call of a longer order fails less often.

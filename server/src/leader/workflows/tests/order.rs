@@ -98,7 +98,8 @@ impl<'o> Order<'o> {
 
     fn answer_call(&mut self, run: &Run, choose: Choose<'_>) -> Verdict {
         let input = self.cluster.view().own_payload(run).unwrap().unwrap();
-        let (id, input) = (run.work_id(), serde_json::from_str::<Value>(input.as_str()).unwrap());
+        let id = run.work_id();
+        let input = serde_json::from_str::<Value>(input.as_str()).unwrap();
         let name = if input.get("undo").is_some() { "undo" } else { run.step().map_or("charge", |link| &link.step) };
         let fault = match FAULTS[choose(FAULTS.len())] {
             "answer lost" if self.has_errors && self.story.len().is_multiple_of(2) => "killed",
@@ -155,7 +156,8 @@ impl<'o> Order<'o> {
         let number = state.active.first_from(0).unwrap_or_default();
         match view.step_row(run.id, state.active_key(number)).unwrap().stage {
             StepStage::AwaitingSignal => {
-                let (step, answer) = ("approve".to_owned(), ["approved", "rejected", "cancelled"][choose(3)]);
+                let step = "approve".to_owned();
+                let answer = ["approved", "rejected", "cancelled"][choose(3)];
                 self.story.push(answer.to_owned());
                 if answer == "cancelled" {
                     self.cluster.run(Command::CancelRun { namespace: DEFAULT_NAMESPACE.into(), run: self.run });
@@ -186,8 +188,10 @@ impl<'o> Order<'o> {
             true => json!({"total": 900, "items": [1, 3], "is_large": false}),
             false => json!({"total": 9000, "items": [1, 2], "is_large": true}),
         };
-        let (first, payload) = (vec![self.graph.effects[0].0.to_owned()], Some(Json::from_value(&other)));
-        let (left, plain) = (self.unsettled(), RetrySteps::default());
+        let first = vec![self.graph.effects[0].0.to_owned()];
+        let payload = Some(Json::from_value(&other));
+        let left = self.unsettled();
+        let plain = RetrySteps::default();
         let mut actions = vec!["nothing", "retry", "other payload", "from", "force"];
         actions.extend(self.graph.effects.contains(&("draft", false)).then_some("keep"));
         actions.extend(left.iter().any(|piece| piece.undo).then_some("undo"));
@@ -204,7 +208,8 @@ impl<'o> Order<'o> {
             "undo" | "resend" => self.retry(RetrySteps { only_undoes: true, resend: action == "resend", ..plain }),
             "force" => {
                 let Reply::Run(started) = self.cluster.start(RunSource::Forced(self.run), None) else { panic!() };
-                (self.run, self.repeats) = (started.run, self.repeats + 1);
+                self.run = started.run;
+                self.repeats = self.repeats + 1;
             }
             "settle" => self.settle(left.iter().find(|piece| piece.in_doubt).unwrap()),
             "replay" => _ = self.cluster.start(RunSource::Letter(self.dead_letter.take().unwrap()), None),
@@ -225,7 +230,8 @@ impl<'o> Order<'o> {
             self.promised.extend(kept.map(|planned| planned.step));
         }
         if let Reply::Run(started) = self.cluster.act(self.run, WorkflowAction::Retry(retry.clone())) {
-            (self.run, self.payload) = (started.run, serde_json::from_str(payload.as_str()).unwrap());
+            self.run = started.run;
+            self.payload = serde_json::from_str(payload.as_str()).unwrap();
             self.repeats += usize::from(!retry.from.is_empty());
             self.may_be_stale |= !retry.keep.is_empty();
         }
@@ -236,7 +242,9 @@ impl<'o> Order<'o> {
         let receipt = self.books.answers.get(&piece.work_id.unwrap()).copied().flatten();
         let mut request = SettleRequest::new(receipt.is_some());
         request.output = receipt.filter(|_| !piece.undo).map(|receipt| Json::from_value(&receipt.into()));
-        (request.step, request.item, request.undo) = (Some(piece.step.clone()), piece.item, piece.undo);
+        request.step = Some(piece.step.clone());
+        request.item = piece.item;
+        request.undo = piece.undo;
         request.work_id = piece.work_id;
         let reply = self.cluster.act(piece.run, WorkflowAction::Settle(request));
         self.story.push(format!("settled {piece:?}: {reply:?}"));
@@ -278,7 +286,8 @@ impl<'o> Order<'o> {
         }
         self.was_complete = true;
         let standing = |books: &Books| books.standing().filter(|(_, it)| it.name == "reserve").count();
-        let (before, mut payload) = (standing(&self.books), self.payload.clone());
+        let before = standing(&self.books);
+        let mut payload = self.payload.clone();
         if self.story.len().is_multiple_of(2) {
             payload["note"] = json!("corrected");
         }
@@ -293,7 +302,8 @@ impl<'o> Order<'o> {
     fn is_complete(&self, name: &str, has_undo: bool, left: &[UnsettledWork]) -> bool {
         let books = &self.books;
         let named = |name: &str| Vec::from_iter(books.standing().map(|(_, it)| it).filter(|it| it.name == name));
-        let (standing, max) = (named(name), if has_undo { 1 } else { 1 + self.repeats });
+        let standing = named(name);
+        let max = if has_undo { 1 } else { 1 + self.repeats };
         let mut items: Vec<_> = standing.iter().map(|effect| effect.input["item"].clone()).collect();
         items.sort_by_key(Value::as_u64);
         match name {
@@ -320,7 +330,9 @@ impl<'o> Order<'o> {
     }
 
     fn check(&mut self) -> Verdict {
-        let ((run, state), left, books) = (self.read(), self.unsettled(), &self.books);
+        let (run, state) = self.read();
+        let left = self.unsettled();
+        let books = &self.books;
         self.story.push(format!("{:?} {}", run.state, state.error));
         let is_shown = left.iter().all(|piece| if piece.in_doubt { run.in_doubt() > 0 } else { run.owes_undo() });
         require(is_shown || !state.has_records(), || format!("the run does not show {left:?}"))?;

@@ -87,7 +87,8 @@ fn only_waiters_with_matching_labels_are_woken() {
         handle
     };
     let handles = [with("a", Labels::new()), with("b", labels("old")), with("c", labels("new"))];
-    let (namespace, queue) = ("default".to_owned(), "mail".to_owned());
+    let namespace = "default".to_owned();
+    let queue = "mail".to_owned();
     waiters.lock().on_effect(&Effect::QueueReady { namespace, queue, selectors: vec![labels("new")] }, None);
     assert_eq!(handles.each_ref().map(is_woken), [false, false, true]);
     waiters.wake("default", "mail");
@@ -177,7 +178,8 @@ fn claims_count_as_in_flight_until_the_log_replies() {
 #[test]
 fn a_follower_delays_wakeups_after_losing_a_race() {
     let waiters = Waiters::default();
-    let (handle, delayed_until) = (add_waiter(&waiters, "a"), Clock::system().instant());
+    let handle = add_waiter(&waiters, "a");
+    let delayed_until = Clock::system().instant();
     let mail: QueueName = ("default".into(), "mail".into());
     let is_woken_at_once = |delayed_until| {
         waiters.lock().on_effect(&ready("mail"), delayed_until);
@@ -205,7 +207,8 @@ fn a_follower_delays_wakeups_after_losing_a_race() {
 #[test]
 fn a_dropped_waiter_passes_on_its_wakeup() {
     let waiters = Waiters::default();
-    let (first, second) = (add_waiter(&waiters, "a"), add_waiter(&waiters, "b"));
+    let first = add_waiter(&waiters, "a");
+    let second = add_waiter(&waiters, "b");
     waiters.wake("default", "mail");
     drop(first);
     assert!(is_woken(&second));
@@ -218,7 +221,8 @@ fn a_dropped_waiter_passes_on_its_wakeup() {
 #[test]
 fn a_cancellation_wakes_the_waiters_of_its_worker() {
     let waiters = Waiters::default();
-    let (here, there) = (add_waiter(&waiters, "a"), add_waiter(&waiters, "b"));
+    let here = add_waiter(&waiters, "a");
+    let there = add_waiter(&waiters, "b");
     let cancelled = Effect::WorkCancelled { worker: worker("a"), run: RunId(1), token: Token(2) };
     waiters.lock().on_effect(&cancelled, None);
     assert!(is_woken(&here) && !is_woken(&there));

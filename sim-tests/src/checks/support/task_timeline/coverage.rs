@@ -110,7 +110,8 @@ pub fn since(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> Since
 /// Returns when the delay of a version began. An update that keeps the schedules, such as a new label, does not restart
 /// a delay.
 fn delays_since(timeline: &TaskTimeline, position: usize, old: &TaskSpec, spec: &TaskSpec) -> Since {
-    let (version, before) = (&timeline.versions[position], &timeline.versions[position - 1]);
+    let version = &timeline.versions[position];
+    let before = &timeline.versions[position - 1];
     let began = timeline.anchors(before, old).since;
     let is_known = before.specs.iter().all(|old| keeps_schedule(old, spec));
     // If the previous definition is uncertain, the next occurrence in the log shows whether the delay continued.
@@ -138,7 +139,8 @@ pub fn keeps_one_time_schedule(old: &TaskSpec, new: &TaskSpec) -> bool {
 /// Returns whether the version at `position` keeps a one-time schedule whose occurrences have all passed.
 pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
     let Some(previous) = position.checked_sub(1) else { return false };
-    let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);
+    let version = &timeline.versions[position];
+    let before = &timeline.versions[previous];
     let is_exhausted = |old: &TaskSpec| {
         let decided = decided_before(timeline, position);
         let remaining = oracle::occurrences(old, timeline.anchors(before, old), decided, Timestamp::LAST);
@@ -154,7 +156,8 @@ pub fn stays_exhausted(timeline: &TaskTimeline, position: usize) -> bool {
 /// Returns whether a version has inherited a count of `remaining` that is used up.
 fn keeps_used_count(timeline: &TaskTimeline, position: usize, spec: &TaskSpec) -> bool {
     let Some(previous) = position.checked_sub(1) else { return false };
-    let (version, before) = (&timeline.versions[position], &timeline.versions[previous]);
+    let version = &timeline.versions[position];
+    let before = &timeline.versions[previous];
     let keeps_count = |old: &&TaskSpec| keeps_schedule(old, spec) && old.remaining == spec.remaining;
     before.is_exhausted && version.is_exhausted && version.next.is_none() && before.specs.iter().any(keeps_count)
 }

@@ -7,7 +7,8 @@ fn number(value: u32) -> Option<Json> {
 }
 
 fn send(m: &mut Machine, run: RunId, name: &str, value: u32, key: Option<&str>) -> Option<Code> {
-    let (step, output) = (name.to_owned(), number(value));
+    let step = name.to_owned();
+    let output = number(value);
     let action = match key {
         Some(key) => WorkflowAction::SignalWithKey { step, output, comment: String::new(), key: key.into() },
         None => WorkflowAction::Signal { step, output },
@@ -33,7 +34,8 @@ fn fail_and_retry(m: &mut Machine, held: Held) -> Held {
 
 fn settle(m: &mut Machine, run: RunId, step: &str, output: Option<Json>) -> Option<Code> {
     let mut request = SettleRequest::new(output.is_some());
-    (request.step, request.output) = (Some(step.into()), output);
+    request.step = Some(step.into());
+    request.output = output;
     act(m, run, WorkflowAction::Settle(request))
 }
 

@@ -378,7 +378,8 @@ impl Apply<'_> {
         if limits.settings.rate.is_some() || limits.settings.concurrency.is_some() {
             room.ahead = 0;
         }
-        let (read, turns) = (self.read(), cached.row.turns.clone());
+        let read = self.read();
+        let turns = cached.row.turns.clone();
         let selectors = cached.row.selectors().iter().zip(1..);
         let unmatched = selectors.filter(|(selector, _)| !labels_match(&selector.labels, labels));
         let unmatched: BTreeSet<u16> = unmatched.map(|(_, index)| index).collect();
@@ -469,7 +470,9 @@ mod tests {
         );
         assert_eq!(m.run(put("q0", QueueSettings::default())), Reply::Done, "an existing queue can be updated");
         m.run(Command::CreateNamespace { namespace: "other".into() });
-        let (namespace, queue, settings) = ("other".into(), "more".into(), QueueSettings::default());
+        let namespace = "other".into();
+        let queue = "more".into();
+        let settings = QueueSettings::default();
         assert_eq!(m.run(Command::PutQueue { namespace, queue, settings }), Reply::Done, "the limit is per namespace");
     }
 
@@ -499,7 +502,8 @@ mod tests {
         m.fire(part, None);
         assert!(m.claim(claim_private()).is_empty(), "the queue is paused");
         m.run(put("mail", QueueSettings::default()));
-        let (namespace, queue) = ("default".into(), private_queue("mail", "w"));
+        let namespace = "default".into();
+        let queue = private_queue("mail", "w");
         let ready = Effect::QueueReady { namespace, queue, selectors: Vec::new() };
         assert!(m.effects.contains(&ready), "{:?}", m.effects);
         assert_eq!(m.claim(claim_private()).len(), 1);

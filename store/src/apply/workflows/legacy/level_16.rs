@@ -11,7 +11,8 @@ impl Driver<'_, '_> {
     /// Keeps the result of an item if it succeeded in the run that is retried. Returns whether it did.
     pub fn keep_item(&mut self, key: StepKey, row: &StepRow) -> StoreResult<bool> {
         let Some((source, step)) = self.run.retry.as_ref().zip(row.resumes) else { return Ok(false) };
-        let (run, earlier) = (source.run, StepKey { step, ..key });
+        let run = source.run;
+        let earlier = StepKey { step, ..key };
         if schema::step_row(&self.apply.read(), run, earlier)?.stage.state() != StepState::Succeeded {
             return Ok(false);
         }

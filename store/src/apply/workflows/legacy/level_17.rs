@@ -18,7 +18,8 @@ impl Apply<'_> {
     /// Rejects a retry in another version that has no step for a result. A step that was renamed would run twice, and one
     /// that was removed would never be undone.
     pub fn legacy_check_results_fit(&self, run: &WorkflowRun, version: u32) -> ApplyResult<()> {
-        let (read, graph) = (self.read(), (run.context.task, version));
+        let read = self.read();
+        let graph = (run.context.task, version);
         for step in (0..run.graph.steps).take_while(|_| graph != run.version() && self.level().has(Rule::RetryChains)) {
             let row = schema::step_row(&read, run.id, StepKey::whole(step))?;
             let has_items = row.carried_items > 0 || row.items.is_some_and(|items| items.counts.succeeded > 0);
@@ -48,7 +49,9 @@ impl Driver<'_, '_> {
     /// Keeps the result of a step whose needs are all kept, if it can. Copies at most one item at a time.
     pub fn legacy_keep_step(&mut self, step: u32) -> StoreResult<()> {
         let Some(source) = self.run.retry.as_ref().filter(|source| !source.from.contains(step)) else { return Ok(()) };
-        let (run, version, repeats_optional) = (source.run, source.version, source.repeats_optional);
+        let run = source.run;
+        let version = source.version;
+        let repeats_optional = source.repeats_optional;
         let definition = self.definition(step)?;
         let read = self.apply.read();
         let Some(earlier) = schema::step_number(&read, (self.run.context.task, version), &definition.name)? else {
@@ -58,7 +61,8 @@ impl Driver<'_, '_> {
         if undo.stage.state() == StepState::Succeeded {
             return Ok(());
         }
-        let (key, result) = (StepKey::whole(step), schema::step_row(&read, run, StepKey::whole(earlier))?);
+        let key = StepKey::whole(step);
+        let result = schema::step_row(&read, run, StepKey::whole(earlier))?;
         let mut row = self.row(key)?;
         if row.is_rejected {
             return Ok(());
@@ -140,14 +144,16 @@ impl Driver<'_, '_> {
         step: u32,
         position: u32,
     ) -> StoreResult<Option<u32>> {
-        let (definition, graph) = (self.definition(step)?, (self.run.context.task, version));
+        let definition = self.definition(step)?;
+        let graph = (self.run.context.task, version);
         let Some(earlier) = schema::step_number(&self.apply.read(), graph, &definition.name)? else { return Ok(None) };
         let whole = schema::step_row(&self.apply.read(), run, StepKey::whole(earlier))?;
         if whole == StepRow::default() {
             return Ok(None);
         }
         let old = schema::compiled_step(&self.apply.read(), graph, earlier)?;
-        let (key, mut row) = (StepKey::whole(step), self.row(StepKey::whole(step))?);
+        let key = StepKey::whole(step);
+        let mut row = self.row(StepKey::whole(step))?;
         let is_copied = row.kept && row.stage.state() != StepState::Skipped;
         if !definition.accepts_result_of(&old) {
             return Ok(None);
@@ -179,8 +185,8 @@ impl Driver<'_, '_> {
         let record = self.record_after_undo(run, &old, (from, &item), step)?;
         if record.stands || record.latest.is_some() {
             let to = StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items);
-            let (value, record) =
-                (self.item_value(run, from)?, self.take_over_retried(run, (from, &item), to, record)?);
+            let value = self.item_value(run, from)?;
+            let record = self.take_over_retried(run, (from, &item), to, record)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
             let events = if record.stands { item.events } else { Vec::new() };
             self.put_row(to, &StepRow { record, events, ..StepRow::default() });
@@ -237,7 +243,8 @@ impl Driver<'_, '_> {
             newest.and_then(|(_, run)| run).filter(|run| run.state == RunState::Succeeded && run.step().is_none());
         let Some(retry) = retry else { return self.take_over(run, from, to, record) };
         let output = RunResult::of(&self.apply.read(), &retry)?.output;
-        let (id, output_bytes) = (Some(retry.id), output.as_ref().map_or(0, |output| output.len() as u32));
+        let id = Some(retry.id);
+        let output_bytes = output.as_ref().map_or(0, |output| output.len() as u32);
         let record =
             self.take_over(run, from, to, StepRecord { stands: true, output_bytes, run: id, latest: id, ..record })?;
         output.iter().for_each(|output| self.put_value(to, StepValue::Output, output));
@@ -278,7 +285,8 @@ impl Driver<'_, '_> {
             (ActionKind::Event(_), _) => Ok(row.record.event_key.is_none_or(|key| key == EventKey::of(payload))),
             // A child workflow that gets another payload evaluates its conditions, and asks for its signals, again.
             (ActionKind::Task(name), Some(latest)) if row.record.holds_latest && !row.record.is_shared => {
-                let (read, namespace) = (self.apply.read(), self.run.context.namespace.clone());
+                let read = self.apply.read();
+                let namespace = self.run.context.namespace.clone();
                 let task = schema::find_task(&read, self.apply.partition, &TaskName { namespace, name: name.clone() })?;
                 let child =
                     schema::finished_run(&read, latest)?.filter(|run| task.is_some_and(|task| task.id == run.task));

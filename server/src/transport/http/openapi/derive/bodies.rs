@@ -41,7 +41,8 @@ fn one_unit_pattern(min: Millis, max: Millis) -> String {
         alternatives.push("0{1,3}(ms|[wd]|([.]0{1,3})?[hms])|P(0[WD]|T0{1,3}([.]0{1,3})?[HMS])".to_owned());
     }
     for (unit, length) in [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)] {
-        let (max_count, iso) = (max.0 / length, unit.to_ascii_uppercase());
+        let max_count = max.0 / length;
+        let iso = unit.to_ascii_uppercase();
         let (prefix, fraction) = if length < Millis::from_days(1).0 { ("PT", "([.][0-9]{1,3})?") } else { ("P", "") };
         for (most, fraction) in [(max_count, &*fraction.replace("[0-9]", "0")), (max_count.saturating_sub(1), fraction)]
         {
@@ -104,8 +105,10 @@ fn constraints() -> Vec<(&'static str, &'static str, Value)> {
     let between = |min: i64, max: u64| json!({"minimum": min, "maximum": max});
     let text = |max: usize, pattern: &str| json!({"minLength": 1, "maxLength": max, "pattern": pattern});
     let matching = |pattern: &str| json!({ "pattern": pattern });
-    let (task, queue) = (text(limits::NAME_BYTES, NAME), text(limits::QUEUE_BYTES, NAME));
-    let (key, worker) = (text(limits::KEY_BYTES, PRINTABLE), text(limits::WORKER_BYTES, PRINTABLE));
+    let task = text(limits::NAME_BYTES, NAME);
+    let queue = text(limits::QUEUE_BYTES, NAME);
+    let key = text(limits::KEY_BYTES, PRINTABLE);
+    let worker = text(limits::WORKER_BYTES, PRINTABLE);
     let queues = {
         let mut name = queue.clone();
         name["type"] = json!("string");
@@ -308,8 +311,10 @@ pub fn add_request_schemas(schemas: &mut Value) {
         }
         if name == "TaskSpec" {
             // These two are not ignored: they set a new task's name and initial state.
-            let (name, state) = (json!({"type": "string", "minLength": 1}), ["active", "paused", "finished"]);
-            (schema["properties"]["name"], schema["properties"]["state"]) = (name, json!({ "enum": state }));
+            let name = json!({"type": "string", "minLength": 1});
+            let state = ["active", "paused", "finished"];
+            schema["properties"]["name"] = name;
+            schema["properties"]["state"] = json!({ "enum": state });
         }
         schemas[format!("{name}SentBack")] = schema;
     }

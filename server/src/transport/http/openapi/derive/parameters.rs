@@ -12,7 +12,8 @@ const RUN_STATES: [&str; 8] =
 /// Replaces the schema of an operation's parameter with a more precise one, if there is one.
 pub fn add_constraints(operation: &str, parameter: &mut Value) {
     let text = |part: &Value| part.as_str().unwrap_or_default().to_owned();
-    let (location, name) = (text(&parameter["in"]), text(&parameter["name"]));
+    let location = text(&parameter["in"]);
+    let name = text(&parameter["name"]);
     if let Some(schema) = schema(operation, &location, &name) {
         parameter["schema"] = schema;
     }
