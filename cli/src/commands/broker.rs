@@ -102,8 +102,9 @@ impl Put {
         let reference = |name: Option<String>| name.map(|name| format!("{{{{ secrets.{name} }}}}"));
         let read = |file: Option<String>| file.map(|file| documents::read_text(&file)).transpose();
         let mut tls = BrokerTls::default();
-        (tls.ca, tls.certificate, tls.key) =
-            (read(self.broker_ca)?, read(self.node_certificate)?, reference(self.key_secret));
+        tls.ca = read(self.broker_ca)?;
+        tls.certificate = read(self.node_certificate)?;
+        tls.key = reference(self.key_secret);
         spec.tls = Some(tls).filter(|tls| *tls != BrokerTls::default());
         spec.username = self.username;
         spec.password = reference(self.password_secret);

@@ -466,8 +466,8 @@ proptest! {
     #[test]
     fn every_attempt_is_sent_once(steps in proptest::collection::vec((0..9u8, 0..6u8), 1..200)) {
         let bounds = QueueLimits { connections: 4, connections_per_host: 2, queue: 6, queue_per_destination: 3, bytes: 100 };
-        let (hosts, tables, in_flight) = (HostQueues::new(bounds), BTreeMap::new(), Vec::new());
-        let mut model = Model { hosts, tables, in_flight, quota: usize::MAX };
+        let hosts = HostQueues::new(bounds);
+        let mut model = Model { hosts, tables: BTreeMap::new(), in_flight: Vec::new(), quota: usize::MAX };
         for (number, (step, pick)) in (1..).zip(&steps) {
             match step {
                 0..=3 => {

@@ -111,7 +111,10 @@ fn with_extensions(mut event: CloudEvent, message: &Message, headers: &[(String,
     for (name, value) in extensions {
         let value = Json::from_value(&value);
         match room.checked_sub(name.len() + value.len()) {
-            Some(rest) => (room, _) = (rest, event.attributes.entry(name).or_insert(value)),
+            Some(rest) => {
+                room = rest;
+                event.attributes.entry(name).or_insert(value);
+            }
             None => left_out += 1,
         }
     }

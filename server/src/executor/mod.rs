@@ -588,7 +588,8 @@ impl Executor {
         let (deadline, deadline_rx) = watch::channel(AttemptDeadline::new(until));
         let queue = claimed.spec.target.queue().unwrap_or_default();
         let slot = SlotKind::of(&queue);
-        let (namespace, secret_namespace) = (namespace.to_owned(), namespace.to_owned());
+        let secret_namespace = namespace.to_owned();
+        let namespace = namespace.to_owned();
         // The claim was sent before the shutdown, and its response came late.
         let completion = self.shutting_down.then(|| Completion::Released.into());
         self.running.insert(

@@ -118,7 +118,9 @@ mod tests {
     async fn the_service_refuses_without_any_transport() {
         let node = OneNode::start().await;
         let service = Service::new(Deps::for_test(&node));
-        let (admin, viewer, outsider) = (Principal::anonymous(), caller("viewer", "default"), caller("admin", "other"));
+        let admin = Principal::anonymous();
+        let viewer = caller("viewer", "default");
+        let outsider = caller("admin", "other");
         let task = request("a").task;
 
         assert_eq!(code(service.put_task(&viewer, request("a")).await), Some(Code::Forbidden));

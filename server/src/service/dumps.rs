@@ -45,7 +45,9 @@ impl Service {
         let mut dump = Dump::default();
         dump.id = format!("{:016x}", seam::rng().next_u64());
         dump.cluster_id = self.replica.cluster_id().map(|id| id.to_string()).unwrap_or_default();
-        (dump.index, dump.level, dump.tasks) = (view.index(), view.level().0, view.counts()?.tasks);
+        dump.index = view.index();
+        dump.level = view.level().0;
+        dump.tasks = view.counts()?.tasks;
         dump.created_at = self.clock.now();
         let mut statistics = self.replica.store().statistics().into_iter();
         dump.estimated_rows =

@@ -94,7 +94,9 @@ pub(super) fn unsettled(view: &View, run: &Run) -> StoreResult<Vec<UnsettledWork
     let rows = view.chains().rows(&journal, 0).filter(|row| row.as_ref().map_or(true, |row| row.is_in_doubt));
     let describe = |row: StoreResult<JournalRow>| {
         let mut work = UnsettledWork::default();
-        (work.run, work.step, work.in_doubt) = (run.id, row?.name, true);
+        work.run = run.id;
+        work.step = row?.name;
+        work.in_doubt = true;
         Ok(work)
     };
     rows.take(limits::PAGE_ITEMS_DEFAULT.min(journal.in_doubt as usize)).map(describe).collect()

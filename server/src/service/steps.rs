@@ -117,7 +117,8 @@ impl<'a> StepReader<'a> {
             view.rounds = definition.action.repeat.as_ref().map(|_| row.rounds);
         }
         if let Some(signal) = definition.signal().filter(|_| key.part == StepPart::Whole) {
-            (view.prompt, view.data) = (signal.prompt.clone(), self.view.step_input(self.run.id, key.step)?);
+            view.prompt.clone_from(&signal.prompt);
+            view.data = self.view.step_input(self.run.id, key.step)?;
             view.fail_unless.clone_from(&signal.fail_unless);
         }
         let may_have_undo = !key.is_undo() && (definition.undo.is_some() || definition.task().is_some());
@@ -242,8 +243,8 @@ impl<'a> StepReader<'a> {
                 names.push(name.as_str());
             }
         }
-        let (names, others) =
-            (names.join(", "), (needs.len() - row.needs.ended() as usize).saturating_sub(names.len()));
+        let others = (needs.len() - row.needs.ended() as usize).saturating_sub(names.len());
+        let names = names.join(", ");
         Ok(match (names.is_empty(), others) {
             (true, _) => format!("it waits for {others} of its {} needs", needs.len()),
             (false, 0) => format!("it waits for {names}"),

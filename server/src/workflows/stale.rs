@@ -40,7 +40,8 @@ pub fn read_behind(view: &View, run: &WorkflowRun, step: u32) -> StoreResult<Vec
             let row = row?;
             if found.len() < MAX_SHOWN && may_be_stale(run, definition.numbered(step), &row) {
                 let mut result = StaleResult::default();
-                (result.step, result.input) = (definition.name.clone(), input_of(view, run, &row)?);
+                result.step.clone_from(&definition.name);
+                result.input = input_of(view, run, &row)?;
                 found.push(result);
                 break;
             }

@@ -147,8 +147,8 @@ impl<'s> Nemesis<'s> {
 
     /// Records each node's state digest. Digests at the same index must be equal, or a replica has diverged.
     pub async fn record_digests(&self, nodes: &[NodeId]) {
-        for node in nodes {
-            let (node, response) = (*node, self.machines.client(*node).digest().await);
+        for &node in nodes {
+            let response = self.machines.client(node).digest().await;
             self.recorder.record(match response {
                 Ok(digest) => Event::Digest { node, index: digest.index, digest: digest.digest },
                 Err(error) => Event::ObservationFailed { node, what: "its digest".into(), error: error.to_string() },

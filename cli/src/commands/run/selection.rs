@@ -90,7 +90,8 @@ impl Selection {
         selection.task = task;
         selection.states = state;
         selection.delayed = delayed.then_some(true);
-        (selection.labels, selection.run_labels) = (labels_of(label)?, labels_of(run_label)?);
+        selection.labels = labels_of(label)?;
+        selection.run_labels = labels_of(run_label)?;
         if self.dry_run || !self.yes {
             let mut preview = selection.clone();
             preview.dry_run = true;

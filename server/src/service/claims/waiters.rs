@@ -278,7 +278,8 @@ impl Waiters {
                 },
                 () = self.wakeup_changed.notified() => {}
                 () = clock.sleep(sleep) => {
-                    let (mut registry, now) = (self.lock(), clock.instant());
+                    let mut registry = self.lock();
+                    let now = clock.instant();
                     let due: Vec<QueueName> =
                         registry.wakeups.extract_if(.., |_, until| *until <= now).map(|(queue, _)| queue).collect();
                     due.iter().for_each(|queue| registry.wake(queue, &[], 0));

@@ -196,7 +196,8 @@ impl BodyBudget {
         if bytes <= SMALL_BODY_BYTES {
             return Ok(None);
         }
-        let (units, capacity) = (units(bytes), units(limits::BODIES_BYTES as u64));
+        let capacity = units(limits::BODIES_BYTES as u64);
+        let units = units(bytes);
         let mut usage = self.usage();
         let caller_units = usage.get(caller).copied().unwrap_or_default() + units;
         if usage.values().sum::<u32>() + units > capacity || caller_units > capacity / 4 * 3 {

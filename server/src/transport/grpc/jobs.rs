@@ -31,8 +31,11 @@ pub fn read_job(job: pb::Job) -> ServiceResult<JobRequest> {
         let message = format!("{priority} is not between -100 and 100");
         i8::try_from(priority).map_err(|_| ServiceError::field(Code::LimitExceeded, "priority", message))
     });
-    (request.delay, request.at) = (read_duration("delay", job.delay)?, read_timestamp("at", job.at)?);
-    (request.key, request.priority, request.labels) = (key.transpose()?, priority.transpose()?, job.labels);
+    request.delay = read_duration("delay", job.delay)?;
+    request.at = read_timestamp("at", job.at)?;
+    request.key = key.transpose()?;
+    request.priority = priority.transpose()?;
+    request.labels = job.labels;
     Ok(request)
 }
 

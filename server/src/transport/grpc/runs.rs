@@ -126,8 +126,8 @@ async fn change_matching(
     selection.delayed = message.delayed;
     selection.run_labels = message.run_labels;
     selection.labels = message.labels;
-    (selection.since, selection.until) =
-        (read_timestamp("since", message.since)?, read_timestamp("until", message.until)?);
+    selection.since = read_timestamp("since", message.since)?;
+    selection.until = read_timestamp("until", message.until)?;
     selection.all = message.all;
     selection.dry_run = message.dry_run;
     selection.max = (message.page_size > 0).then_some(message.page_size);

@@ -170,7 +170,8 @@ fn a_failure_blocks_successors_and_fails_the_run() {
 #[test]
 fn joins_and_conditions_decide_what_runs() {
     let joined = |join: Value| {
-        let (b, c) = (step(json!({"if": "payload.n > 1"})), step(json!({"needs": ["a", "b"], "join": join})));
+        let b = step(json!({"if": "payload.n > 1"}));
+        let c = step(json!({"needs": ["a", "b"], "join": join}));
         Case::new(json!({"steps": {"a": step(json!({})), "b": b, "c": c}})).ran("a", 11, Succeeded)
     };
     let never_holds = |state| joined(json!(2)).not_run("b", Skipped).not_run("c", state);

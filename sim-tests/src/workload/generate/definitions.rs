@@ -162,7 +162,10 @@ pub fn definitions(start: Timestamp, span: Millis, rng: &mut SmallRng) -> (Defin
         }
         documents.push(task);
         match read(&documents, start) {
-            Ok(valid) => (all, ()) = (valid, names.push(name)),
+            Ok(valid) => {
+                all = valid;
+                names.push(name);
+            }
             Err(_) => drop(documents.pop()),
         }
     }
