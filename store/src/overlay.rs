@@ -274,7 +274,8 @@ mod tests {
             let mut model = BTreeMap::new();
             engine.write(overlay_of(&first, &mut model).into_batch()).unwrap();
             let overlay = overlay_of(&second, &mut model);
-            let (lower, upper) = (lower.as_ref().map(Vec::as_slice), upper.as_ref().map(Vec::as_slice));
+            let lower = lower.as_ref().map(Vec::as_slice);
+            let upper = upper.as_ref().map(Vec::as_slice);
             let mut expected: Vec<KeyValue> = if is_empty_range(lower, upper) {
                 Vec::new()
             } else {

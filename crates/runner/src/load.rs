@@ -214,7 +214,8 @@ mod tests {
         let busy = ("proc/stat", "cpu  9 9 9 9 9 9 9 9\ncpu0 0 0 0 90 10 0 0 0\ncpu1 20 50 10 20 0 0 0 0 20 0\n");
         assert_eq!(cpu(&[idle], &[busy]), 40);
         assert_eq!(cpu(&[idle, ("proc/self/status", "Cpus_allowed_list:\t1-3,8\n")], &[busy]), 80);
-        let (cgroup, stat) = (("proc/self/cgroup", "0::/\n"), "sys/fs/cgroup/cpu.stat");
+        let cgroup = ("proc/self/cgroup", "0::/\n");
+        let stat = "sys/fs/cgroup/cpu.stat";
         let limited = [idle, cgroup, ("sys/fs/cgroup/cpu.max", "50000 100000\n"), (stat, "usage_usec 100\n")];
         assert_eq!(cpu(&limited, &[busy, (stat, "usage_usec 450100\n")]), 90);
         let usage = "sys/fs/cgroup/cpuacct/a/cpuacct.usage";

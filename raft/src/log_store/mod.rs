@@ -380,7 +380,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (vote, stored) = (*vote, StoredVote::from(vote));
+        let stored = StoredVote::from(vote);
+        let vote = *vote;
         self.shared.election_timeout.record_vote(stored.committed, clock::instant());
         self.submit_and_wait(|done| Job::Vote { vote: stored, done }).await?;
         self.shared.cache().vote = Some(vote);

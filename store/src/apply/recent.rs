@@ -154,9 +154,11 @@ mod tests {
             steps in proptest::collection::vec((0..5u8, any::<bool>(), 0..12u8, 0..MAX_ROW_BYTES + 500), 0..2000),
         ) {
             let database = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap().shared.database();
-            let (recent, engine) = (RecentRows::new(database.clone()), database.engine());
+            let recent = RecentRows::new(database.clone());
+            let engine = database.engine();
             for (number, (kind, is_live, key, length)) in steps.into_iter().enumerate() {
-                let (family, mut batch) = (if is_live { schema::LIVE } else { schema::TASKS }, Batch::default());
+                let family = if is_live { schema::LIVE } else { schema::TASKS };
+                let mut batch = Batch::default();
                 // Each of these large rows is new, so that generations end.
                 batch.put(schema::LIVE, number.to_be_bytes().to_vec(), vec![0; MAX_ROW_BYTES / 2]);
                 match kind {

@@ -80,7 +80,8 @@ proptest! {
     fn expiry_keys_sort_by_instant_and_round_trip(a in any_instant(), b in any_instant(), key in "[a-z]{0,4}") {
         let named = namespaced_key(Partition::FIRST, "default", &key);
         prop_assert_eq!(parse_key_namespace(&named), Some("default"));
-        let (x, y) = (expiry_key(a, &named), expiry_key(b, &named));
+        let x = expiry_key(a, &named);
+        let y = expiry_key(b, &named);
         prop_assert_eq!(x.cmp(&y), a.cmp(&b));
         prop_assert_eq!(parse_expiry_key(&x), Some((a, named.as_slice())));
     }

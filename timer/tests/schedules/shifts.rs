@@ -171,20 +171,26 @@ proptest! {
         is_next in any::<bool>(),
         edits in prop::collection::vec((1..72_u64, prop::collection::vec(4..11_i64, 1..6)), 1..12),
     ) {
-        let (zone, first_day) = (CHANGES[change].0, CHANGES[change].1.parse::<Date>().unwrap());
+        let zone = CHANGES[change].0;
+        let first_day = CHANGES[change].1.parse::<Date>().unwrap();
         let base = cron(&format!("30 {hour} {} * *", (first_day + 7.days()).day()), zone, Dst::Vixie);
         let shift = Some(if is_next { Shift::Next } else { Shift::Previous });
         let plan_with = |days: &[i64], covered: &Covered| {
             let holidays = days.iter().map(|days| first_day + days.days()).collect();
             Case { zone, first_day, base: base.clone(), weekdays: 127, holidays, shift }.plan().with_covered(covered)
         };
-        let (mut now, mut covered) = (instant(&format!("{first_day}T00:00:00Z")), Covered::default());
-        let (end, mut holidays, mut fires, mut reports) = (now.saturating_add(Millis::from_days(20)), vec![7], 0, 0);
+        let mut now = instant(&format!("{first_day}T00:00:00Z"));
+        let mut covered = Covered::default();
+        let end = now.saturating_add(Millis::from_days(20));
+        let mut holidays = vec![7];
+        let mut fires = 0;
+        let mut reports = 0;
         for (hours, new) in edits.into_iter().chain([(1000, vec![7])]) {
             let until = now.saturating_add(Millis::from_hours(hours)).min(end);
             while let Some(next) = plan_with(&holidays, &covered).firings(now).next().filter(|next| next.scheduled_at <= until) {
                 plan_with(&holidays, &covered).cover(next.scheduled_at, &mut covered);
-                (now, fires) = (next.scheduled_at, fires + 1);
+                now = next.scheduled_at;
+                fires = fires + 1;
             }
             now = until;
             reports += plan_with(&holidays, &covered).dropped_by(&plan_with(&new, &covered), now).len();
@@ -197,7 +203,8 @@ proptest! {
     fn a_plan_agrees_with_the_oracle(case in cases(), minutes in 0..14 * 1440_u64) {
         let from = instant(&format!("{}T00:00:00Z", case.first_day));
         let until = from.saturating_add(Millis::from_days(14));
-        let (plan, expected) = (case.plan(), case.oracle(from, until));
+        let plan = case.plan();
+        let expected = case.oracle(from, until);
 
         let actual: Vec<_> = occurrences(&plan, from, until).into_iter().map(|at| (at, !plan.excludes(at))).collect();
         prop_assert_eq!(&actual, &expected);

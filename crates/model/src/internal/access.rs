@@ -307,7 +307,8 @@ mod tests {
             mine in proptest::collection::vec(any_grant(), 0..4),
             others in proptest::collection::vec(any_grant(), 0..3),
         ) {
-            let (expanded, rights) = (expand(&mine), Rights::Granted(mine.clone()));
+            let expanded = expand(&mine);
+            let rights = Rights::Granted(mine.clone());
             for right in Right::ALL {
                 let everywhere = expanded.iter().any(|(granted, namespace, _)| granted == right && namespace.is_none());
                 prop_assert_eq!(rights.may(*right, None), everywhere);

@@ -172,8 +172,11 @@ proptest! {
         for priority in priorities {
             m.create(&name_of(priority), TaskSpec { priority, ..rate_limited("2/s") }, None);
         }
-        let (interval, mut last) = (Millis(500), None::<Timestamp>);
-        let (mut queue, mut started, mut expected) = (ModelQueue::new(), Vec::new(), Vec::new());
+        let interval = Millis(500);
+        let mut last = None::<Timestamp>;
+        let mut queue = ModelQueue::new();
+        let mut started = Vec::new();
+        let mut expected = Vec::new();
         for (step, pick) in steps {
             let waiting = queue.iter().nth(pick).map(|(position, since)| (*position, *since));
             match (step, waiting) {
@@ -193,7 +196,8 @@ proptest! {
                     queue.remove(&position);
                 }
                 (5, Some((position, since))) => {
-                    let (run, priority) = (position.1, priorities[pick % 4]);
+                    let run = position.1;
+                    let priority = priorities[pick % 4];
                     m.run(Command::PrioritizeRun { namespace: "default".into(), run, priority });
                     queue.remove(&position);
                     queue.insert((Reverse(priority), run), since);

@@ -424,7 +424,8 @@ proptest! {
         for priority in priorities {
             m.create(&name_of(priority), TaskSpec { priority, ..limited(2) }, None);
         }
-        let (mut queue, mut running) = (ModelQueue::new(), BTreeSet::<RunId>::new());
+        let mut queue = ModelQueue::new();
+        let mut running = BTreeSet::<RunId>::new();
         for (step, pick) in steps {
             let waiting = queue.iter().nth(pick).map(|(position, since)| (*position, *since));
             match (step, waiting) {
@@ -444,7 +445,8 @@ proptest! {
                     queue.remove(&position);
                 }
                 (7, Some((position, since))) => {
-                    let (run, priority) = (position.1, priorities[pick % 4]);
+                    let run = position.1;
+                    let priority = priorities[pick % 4];
                     m.run(Command::PrioritizeRun { namespace: "default".into(), run, priority });
                     queue.remove(&position);
                     queue.insert((Reverse(priority), run), since);

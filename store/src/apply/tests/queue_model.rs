@@ -104,18 +104,21 @@ fn machine() -> Machine {
 proptest! {
     #[test]
     fn claim_order_matches_the_naive_model(steps in proptest::collection::vec(any_step(), 1..80)) {
-        let (mut m, mut naive) = (machine(), NaiveQueue::default());
+        let mut m = machine();
+        let mut naive = NaiveQueue::default();
         for (number, step) in steps.into_iter().enumerate() {
             let waiting_count = naive.waiting.len().max(1);
             match step {
                 Step::Enqueue { priority, key, needs_labels } => {
-                    let (priority, key) = (PRIORITIES[priority], KEYS[key]);
+                    let priority = PRIORITIES[priority];
+                    let key = KEYS[key];
                     let run = m.trigger(&task_name(priority, key, needs_labels));
                     naive.waiting.push(WaitingRun { run, priority, bucket: FairnessBucket::of(key), needs_labels, since: m.now });
                 }
                 Step::Claim { has_labels, max, releases } => {
                     let labels = if has_labels { labels() } else { Labels::new() };
-                    let (about, name) = (AboutWorker { labels, ..AboutWorker::default() }, format!("w{number}"));
+                    let about = AboutWorker { labels, ..AboutWorker::default() };
+                    let name = format!("w{number}");
                     let claimed = m.claim(Claim { about, ..claim_of(&name, None, max) });
                     let taken = naive.take(has_labels, max, m.now);
                     let [got, expected]: [Vec<RunId>; 2] =
@@ -138,7 +141,8 @@ proptest! {
                 Step::Prioritize { pick, priority } => {
                     if let Some(queued) = naive.waiting.get_mut(pick % waiting_count) {
                         queued.priority = PRIORITIES[priority];
-                        let (run, priority) = (queued.run, queued.priority);
+                        let run = queued.run;
+                        let priority = queued.priority;
                         m.run(Command::PrioritizeRun { namespace: "default".into(), run, priority });
                     }
                 }

@@ -288,7 +288,8 @@ impl Machine {
 
 #[test]
 fn descendants_of_a_named_step_run_again_if_its_join_ends_it() {
-    let (mut named, mut after) = (work(&["skipped"]), work(&["named"]));
+    let mut named = work(&["skipped"]);
+    let mut after = work(&["named"]);
     let skipped = json!({"if": "false", "signal": {}});
     named["join"] = json!(1);
     after["join"] = json!("always");
@@ -306,7 +307,8 @@ fn descendants_of_a_named_step_run_again_if_its_join_ends_it() {
 #[test]
 fn descendants_of_a_named_step_run_again_behind_a_join_that_cannot_hold() {
     for (level, expected) in [(Level::V18, &["named"][..]), (Level::NEWEST, &["after", "named"])] {
-        let (mut both, mut after) = (work(&["named", "skipped"]), work(&["both"]));
+        let mut both = work(&["named", "skipped"]);
+        let mut after = work(&["both"]);
         both["join"] = json!(2);
         after["join"] = json!("always");
         let steps = json!({"skipped": {"if": "false", "signal": {}}, "named": work(&[]), "both": both, "after": after});
