@@ -39,7 +39,8 @@ def glibc_for(symbol_version: str) -> int | None:
         return 36
     if not (match := re.fullmatch(r"(GLIBC|GLIBCXX|CXXABI|GCC)_([\d.]+)", symbol_version)):
         return None
-    family, version = match[1], numbers(match[2])
+    family = match[1]
+    version = numbers(match[2])
     if family == "GLIBC":
         return version[1]
     return next((glibc for glibc, newest in RUNTIMES.items() if version <= numbers(newest[family])), None)
@@ -63,7 +64,8 @@ def add_binary(pure: Path, binary: Path, level: int) -> Path:
     readelf = ["readelf", "--wide", "--file-header", "--dynamic", "--version-info", str(binary)]
     tag = f"py3-none-{platform_tag(subprocess.check_output(readelf, env=os.environ | {'LC_ALL': 'C'}, text=True))}"
     name = pure.name.removesuffix(f"-{PURE}.whl")
-    info, script = f"{name}.dist-info", f"{name}.data/scripts/campanile"
+    info = f"{name}.dist-info"
+    script = f"{name}.data/scripts/campanile"
 
     with ZipFile(pure) as source:
         files = {script: binary.read_bytes()} | {path: source.read(path) for path in source.namelist()}

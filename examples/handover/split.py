@@ -38,7 +38,10 @@ def occurs(task):
     return not re.search("no schedule has an occurrence|never occurs|not after start_at", errors)
 
 
-old, new, release, refused = [], [], [], []
+old = []
+new = []
+release = []
+refused = []
 for task in json.loads(Path("export.json").read_bytes()):
     name = task["name"]
     if task.get("kind") == "source" or "backup" in task.get("target", {}):

@@ -141,7 +141,8 @@ func (b batchCall) send(ctx context.Context, task string, settings []jobSettings
 	}
 	stopped := b.client.triggerAll(ctx, to, jobs)
 
-	stored, errs := make([]*Triggered, len(jobs)), make([]error, len(jobs))
+	stored := make([]*Triggered, len(jobs))
+	errs := make([]error, len(jobs))
 	var withoutRun []*Triggered
 	for index, job := range jobs {
 		switch {

@@ -50,7 +50,8 @@ func (f *caFile) reload() *x509.CertPool {
 	defer f.mu.Unlock()
 	if err == nil && !bytes.Equal(pem, f.pem) {
 		if roots := x509.NewCertPool(); roots.AppendCertsFromPEM(pem) {
-			f.pem, f.roots = pem, roots
+			f.pem = pem
+			f.roots = roots
 		}
 	}
 	return f.roots

@@ -82,7 +82,9 @@ func (s *session) newClaim(free, ahead int, confirms bool) claimRequest {
 	s.requested += free + ahead
 	request := claimRequest{Worker: s.Name, ID: rand.Text(), Queues: s.turns.order(), Max: free, Ahead: ahead}
 	request.Confirm = confirms
-	request.Capacity, request.Lease, request.Labels = s.Concurrency, duration(s.Lease), s.Labels
+	request.Capacity = s.Concurrency
+	request.Lease = duration(s.Lease)
+	request.Labels = s.Labels
 	request.Grace = duration(hungAfter + reportMargin)
 	request.Handlers = s.handlersID
 	request.Durable = s.durable != nil
@@ -331,7 +333,8 @@ func (s *session) execute(ctx context.Context, l *lease) {
 		if l.isHung {
 			return // Its timeout has been reported.
 		}
-		l.ending.failure, l.ending.isExpected = end.failure, end.isExpected
+		l.ending.failure = end.failure
+		l.ending.isExpected = end.isExpected
 		switch {
 		case l.isLost:
 			s.forget(l)
@@ -417,7 +420,8 @@ func resultOfAttempt(ctx context.Context, l *lease, output any, err error) (comp
 		// The work is done, and a retry would repeat it.
 		return failure(err.Error(), "never"), ending{failure: err}
 	}
-	stopped, end := context.Cause(ctx), ending{failure: err}
+	stopped := context.Cause(ctx)
+	end := ending{failure: err}
 	var panicked *panicError
 	var requested *outcome
 	switch {

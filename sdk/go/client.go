@@ -91,13 +91,15 @@ func NewClient(config Config) (*Client, error) {
 	}
 	if c.transport == nil {
 		if path := cmp.Or(config.CAFile, os.Getenv("CAMPANILE_CA")); path == "" {
-			c.transport, c.beatTransport = newTransport(nil, &c.dialer), newTransport(nil, &c.dialer)
+			c.transport = newTransport(nil, &c.dialer)
+			c.beatTransport = newTransport(nil, &c.dialer)
 		} else {
 			file, err := readCAFile(path)
 			if err != nil {
 				return nil, err
 			}
-			c.transport, c.beatTransport = newCATransport(file, &c.dialer), newCATransport(file, &c.dialer)
+			c.transport = newCATransport(file, &c.dialer)
+			c.beatTransport = newCATransport(file, &c.dialer)
 		}
 	}
 	return c, nil

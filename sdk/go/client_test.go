@@ -60,7 +60,9 @@ func TestTasksAreWrittenReadAndDeleted(t *testing.T) {
 	f := setUp(t)
 	const name = "reports/nightly"
 	definition := Definition{Queue: "q", Cron: "30 2 * * *", TimeZone: "Europe/Berlin", Every: time.Hour}
-	definition.Timeout, definition.MaxAttempts, definition.Fields = time.Minute, 7, object{"payload": uint64(1<<60 + 1)}
+	definition.Timeout = time.Minute
+	definition.MaxAttempts = 7
+	definition.Fields = object{"payload": uint64(1<<60 + 1)}
 	f.equal(must(f.client.PutTask(f.ctx, name, definition)).Change, "created")
 	task := must(f.client.GetTask(f.ctx, name))
 	f.equal([]any{task.Name, task.Version, task.State, task.Fields["timeout"]}, []any{name, 1, "active", "1m"})

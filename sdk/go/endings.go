@@ -31,7 +31,8 @@ type ending struct {
 
 // accept notes that the cluster has taken the result, which has left the run in this state.
 func (e *ending) accept(state string) {
-	e.fate, e.problem = runGoesOn, nil
+	e.fate = runGoesOn
+	e.problem = nil
 	if state == "failed" || state == "timed_out" {
 		e.fate = runDead
 	}
@@ -42,7 +43,8 @@ func (l *lease) noteLoss(cause error, hasRunEnded bool) {
 	if l.isLost || l.hasGrace || l.cancel == nil || cause != errExpired && !l.hasExpired() {
 		return
 	}
-	l.ending.fate, l.ending.problem = runExpired, errExpired
+	l.ending.fate = runExpired
+	l.ending.problem = errExpired
 	if hasRunEnded {
 		l.ending.fate = runDead
 	}

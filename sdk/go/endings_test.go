@@ -23,7 +23,8 @@ func (f *fixture) reportsOf(id string) []error {
 }
 
 func TestARunThatFailsForGoodIsReportedOnceWithItsCause(t *testing.T) {
-	once, brief := Definition{MaxAttempts: 1}, Definition{MaxAttempts: 1, Timeout: 3 * time.Second}
+	once := Definition{MaxAttempts: 1}
+	brief := Definition{MaxAttempts: 1, Timeout: 3 * time.Second}
 	noTimeToRetry := Definition{Fields: object{"deadline": "10m", "retry": object{"initial": "1h", "max": "1h"}}}
 	briefWithNoTimeToRetry := Definition{Timeout: brief.Timeout, Fields: noTimeToRetry.Fields}
 	stops, _, _ := untilStopped()
@@ -101,7 +102,8 @@ func TestASuccessIsNoDeadRunIfAHeartbeatHearsOfItsEndFirst(t *testing.T) {
 		}
 		e.forward()
 	}))
-	id, leases := f.enqueue(nil), make(chan *lease, 1)
+	id := f.enqueue(nil)
+	leases := make(chan *lease, 1)
 	drain := f.start(&Worker{Client: client, Lease: 6 * time.Second, Default: func(_ context.Context, job *Job) (any, error) {
 		leases <- job.lease
 		return nil, nil

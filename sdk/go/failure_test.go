@@ -78,7 +78,9 @@ func TestMiddlewareThatReplacesTheErrorKeepsItsKind(t *testing.T) {
 }
 
 func TestMiddlewareFailsBeforeDuringOrAfterTheWork(t *testing.T) {
-	f, w, started := setUp(t), &Worker{}, make(chan struct{})
+	f := setUp(t)
+	w := &Worker{}
+	started := make(chan struct{})
 	w.Use(func(next Handler) Handler {
 		return func(ctx context.Context, job *Job) (any, error) {
 			switch job.Task {

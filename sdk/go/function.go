@@ -82,7 +82,8 @@ func (j *journal) handle(ctx context.Context, job *Job, handler Handler) (output
 		j.close(hasReturned && err == nil)
 		if stop := j.stopped(); stop != nil {
 			_ = recover() // The handler may have ignored the error, and used a result that it never got.
-			output, err = nil, stop
+			output = nil
+			err = stop
 		}
 	}()
 	if j.load() {

@@ -88,7 +88,9 @@ type lease struct {
 func newLease(s *session, job *Job, expiresAt time.Time) *lease {
 	id := attemptID{job.RunID, job.FencingToken}
 	l := &lease{attemptID: id, session: s, job: job, log: attemptLog{attemptID: id}, expiresAt: expiresAt, isCounted: true}
-	job.Payload, job.Checkpoint, job.lease = withoutNull(job.Payload), withoutNull(job.Checkpoint), l
+	job.Payload = withoutNull(job.Payload)
+	job.Checkpoint = withoutNull(job.Checkpoint)
+	job.lease = l
 	l.failure.Store(failureRefused)
 	l.isLast.Store(job.IsLastAttempt)
 	return l
@@ -152,7 +154,8 @@ func (l *lease) renew(sentAt time.Time, length duration) {
 	if sentAt.Before(l.renewedAt) {
 		return // A heartbeat with a checkpoint or progress has overtaken this one.
 	}
-	l.renewedAt, l.length = sentAt, time.Duration(length)
+	l.renewedAt = sentAt
+	l.length = time.Duration(length)
 	// A little early, because timers fire late and stopping takes time.
 	l.expiresAt = sentAt.Add(l.length / 10 * 9)
 	l.reachesDeadline = l.reachesDeadline || l.deadline.Sub(sentAt) <= l.length
@@ -251,8 +254,10 @@ func (s *session) renewLeases(ctx context.Context) {
 func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, isDraining := time.Now(), s.draining.Err() != nil
-	shortest, dueIn = s.Lease, s.Lease
+	now := time.Now()
+	isDraining := s.draining.Err() != nil
+	shortest = s.Lease
+	dueIn = s.Lease
 	for l := range s.renewing {
 		// A new leader may still renew an expired lease, but a drain does not wait for that.
 		if isDraining && s.isOverdue(l) {
@@ -260,10 +265,12 @@ func (s *session) nextRenewal() (leases []*lease, shortest, dueIn time.Duration)
 			continue
 		}
 		leases = append(leases, l)
-		shortest, dueIn = min(shortest, l.length), min(dueIn, l.length/3-now.Sub(l.renewedAt))
+		shortest = min(shortest, l.length)
+		dueIn = min(dueIn, l.length/3-now.Sub(l.renewedAt))
 	}
 	if s.beatNow {
-		s.beatNow, dueIn = false, 0
+		s.beatNow = false
+		dueIn = 0
 	}
 	return leases, shortest, dueIn
 }

@@ -151,7 +151,8 @@ func (s *logShipper) await(isDone func() bool) {
 func (s *logShipper) ship(ctx context.Context) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		isIdle, isFailing := len(s.pending) == 0, s.isFailing
+		isIdle := len(s.pending) == 0
+		isFailing := s.isFailing
 		s.mu.Unlock()
 		switch {
 		case isIdle:
@@ -201,7 +202,8 @@ func (s *logShipper) nextRequest() []logItem {
 			if size += len(encoded) + 1; size > logRequestBytes {
 				break
 			}
-			item.Lines, item.last = append(item.Lines, encoded), line.Number
+			item.Lines = append(item.Lines, encoded)
+			item.last = line.Number
 		}
 		if len(item.Lines) > 0 {
 			items = append(items, item)
@@ -223,13 +225,15 @@ func (s *logShipper) send(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.sent)
-	s.sent, s.isFailing = make(chan struct{}), false
+	s.sent = make(chan struct{})
+	s.isFailing = false
 	switch failure := asError(err); {
 	case err == nil:
 		for index, item := range items {
 			if answer := &answers[index]; answer.Code != "" {
 				s.report("the log of run %s is incomplete: %w", item.Run, answer)
-				item.log.isRefused, item.last = true, item.log.next
+				item.log.isRefused = true
+				item.last = item.log.next
 			}
 			s.discard(item.log, item.last)
 		}

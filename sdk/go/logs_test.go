@@ -18,7 +18,8 @@ func (f *fixture) readLog(id string) []LogLine {
 	for query := (LogQuery{Attempt: 1, Wait: time.Second}); ; {
 		page, err := f.client.RunLog(f.ctx, id, query)
 		f.ok(err)
-		lines, query.From = append(lines, page.Lines...), page.Next
+		lines = append(lines, page.Lines...)
+		query.From = page.Next
 		if page.Ended {
 			return lines
 		}
@@ -156,7 +157,8 @@ func TestLinesWithAStaleTokenAreDroppedAndReportedOnce(t *testing.T) {
 		}
 		return wait(ctx, job)
 	}})
-	stale, current := receive(f, started), receive(f, started)
+	stale := receive(f, started)
+	current := receive(f, started)
 	f.equal(len(requests.all()), 0)
 	stale.Log("refused")
 	f.waitForError("the log of run " + id + " is incomplete: campanile: lease_lost")

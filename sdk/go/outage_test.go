@@ -101,7 +101,8 @@ func TestAnAbandonedCallDiscardsIdleConnections(t *testing.T) {
 	ctx, cancel := context.WithCancel(f.ctx)
 	defer cancel()
 	var peers list[string]
-	held, abandoned := make(chan struct{}), make(chan error)
+	held := make(chan struct{})
+	abandoned := make(chan error)
 	proxy := f.proxy(func(e *exchange) {
 		if peers.add(e.request.RemoteAddr); len(peers.all()) > 1 {
 			e.forward()

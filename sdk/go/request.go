@@ -84,7 +84,8 @@ func checkPath(target string) error {
 func (c *Client) send(ctx context.Context, req *Request, body []byte, out any) error {
 	isConditional := req.Header.Get("If-Match") != "" || req.Header.Get("If-None-Match") != ""
 	mayRepeat := req.Idempotent || req.Method == http.MethodPut && !isConditional
-	index, count := c.preferred.Load(), int32(len(c.endpoints))
+	index := c.preferred.Load()
+	count := int32(len(c.endpoints))
 	var last *Error
 	for tries, backOffs := int32(1), 0; ; tries++ {
 		failure, mayHaveArrived := c.try(ctx, c.endpoints[index], req, body, out)
@@ -212,11 +213,13 @@ func readResponse(endpoint string, response *http.Response, content []byte, out 
 		return failure, failure.mayHaveApplied()
 	}
 	mayHaveArrived := isSuccess || status >= 500
-	failure.Code, failure.Status = CodeInvalidResponse, status
+	failure.Code = CodeInvalidResponse
+	failure.Status = status
 	failure.Detail = fmt.Sprintf("%s returned %d with a body that is not the API's", endpoint, status)
 	failure.Retryable = mayHaveArrived || status == http.StatusTooManyRequests
 	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](failure.cause); ok {
-		failure.Detail, failure.Retryable = mismatch.Error(), false
+		failure.Detail = mismatch.Error()
+		failure.Retryable = false
 	}
 	return failure, mayHaveArrived
 }

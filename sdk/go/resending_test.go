@@ -53,7 +53,8 @@ func TestALaterResultOvertakesACallThatGetsNoAnswer(t *testing.T) {
 		calls             list[string]
 		started, silenced chan struct{}
 	}
-	f, output := setUp(t), regexp.MustCompile(`"output":"\w+"`)
+	f := setUp(t)
+	output := regexp.MustCompile(`"output":"\w+"`)
 	var current atomic.Pointer[round]
 	client := f.connect(f.proxy(func(e *exchange) {
 		if outputs := output.FindAllString(e.body, -1); outputs != nil {

@@ -126,7 +126,8 @@ func (s *session) reportResults(ctx context.Context) {
 func (s *session) takeResults() (batch []*lease, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	count, size := 1, s.results[0].result.size()
+	count := 1
+	size = s.results[0].result.size()
 	for ; count < min(len(s.results), maxResults) && !s.results[0].goesAlone; count++ {
 		larger := size + s.results[count].result.size()
 		if larger > maxResultsBytes || s.results[count].goesAlone {
@@ -209,7 +210,8 @@ func (s *session) afterFailure(l *lease, answer *Error) (again, isLater bool) {
 	switch {
 	case fate == late:
 		// A node may have taken it all the same.
-		l.ending.fate, l.ending.problem = runGoesOn, errors.New("its result was not reported in time")
+		l.ending.fate = runGoesOn
+		l.ending.problem = errors.New("its result was not reported in time")
 		if l.result.Result == "fail" && !l.result.Unreadable && !l.hasGrace {
 			l.ending.fate = runExpired
 		}

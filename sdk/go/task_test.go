@@ -176,7 +176,8 @@ func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
 				serveBatch(e)
 			})
 			const count = 40
-			jobs, errs := make([]*Triggered, count), make([]error, count)
+			jobs := make([]*Triggered, count)
+			errs := make([]error, count)
 			var calls sync.WaitGroup
 			for index := range count {
 				calls.Go(func() {
@@ -214,7 +215,8 @@ func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {
 			})
 			const count = 60
 			tasks := []Task[any, any]{anyJob, {Name: "a/b"}}
-			jobs, errs := make([]*Triggered, count), make([]error, count)
+			jobs := make([]*Triggered, count)
+			errs := make([]error, count)
 			var calls sync.WaitGroup
 			for index := range count {
 				calls.Go(func() {
@@ -278,7 +280,8 @@ func TestOnlyACallersKeyGivesContentKeys(t *testing.T) {
 	must(anyJob.EnqueueMany(f.ctx, client, payloads))
 	must(anyJob.EnqueueMany(f.ctx, client, payloads, WithKey("news")))
 	f.equal([]int{len(keyed.all()), f.countRuns()}, []int{2, 4})
-	prefix, content := sha256.Sum256([]byte("news")), sha256.Sum256([]byte(`{"payload":{"A":1,"B":2}}`))
+	prefix := sha256.Sum256([]byte("news"))
+	content := sha256.Sum256([]byte(`{"payload":{"A":1,"B":2}}`))
 	f.contains(keyed.all()[1], fmt.Sprintf(`"key":"%.16x-1","content_key":"%.16x-%.16x-1"`, prefix, prefix, content))
 }
 

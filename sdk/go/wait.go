@@ -34,7 +34,8 @@ func (c *Client) WaitForRun(ctx context.Context, id string) (*Run, error) {
 			if !run.FinishedAt.IsZero() {
 				return run, nil
 			}
-			failures, outage = 0, nil
+			failures = 0
+			outage = nil
 		case ctx.Err() != nil:
 		case !failure.isTransient() && failure.Status < http.StatusBadGateway:
 			return nil, err

@@ -42,7 +42,8 @@ func VerifyWebhook(r *http.Request, secrets ...string) (*Webhook, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, timestamp := r.Header.Get("Webhook-Id"), r.Header.Get("Webhook-Timestamp")
+	id := r.Header.Get("Webhook-Id")
+	timestamp := r.Header.Get("Webhook-Timestamp")
 	seconds, err := strconv.ParseInt(timestamp, 10, 64)
 	if id == "" || err != nil {
 		return nil, fmt.Errorf("%w: it has no webhook-id, or no valid webhook-timestamp", ErrSignature)

@@ -19,7 +19,8 @@ func returning(output any) Handler {
 
 // untilStopped returns a handler that reports its start and then why its context ended.
 func untilStopped() (Handler, chan *Job, chan error) {
-	started, stopped := make(chan *Job, 10), make(chan error, 10)
+	started := make(chan *Job, 10)
+	stopped := make(chan error, 10)
 	return func(ctx context.Context, job *Job) (any, error) {
 		started <- job
 		<-ctx.Done()
@@ -91,7 +92,8 @@ func nested(depth int) json.RawMessage {
 
 func TestAHandlerPostponesItsRun(t *testing.T) {
 	f := setUp(t)
-	later, released := f.enqueue("later"), f.enqueue("release")
+	later := f.enqueue("later")
+	released := f.enqueue("release")
 	f.start(&Worker{Default: Typed(func(_ context.Context, _ *Job, action string) (any, error) {
 		if action == "later" {
 			return nil, RetryAfter(errors.New("busy"), 1000*time.Hour)
@@ -146,7 +148,8 @@ func TestStepsAndUndosGoToTheirHandlers(t *testing.T) {
 func TestARunWithoutAHandlerWaitsForAnotherWorker(t *testing.T) {
 	f := setUp(t)
 	id := f.enqueue(nil)
-	old, next := &Worker{}, &Worker{}
+	old := &Worker{}
+	next := &Worker{}
 	old.Handle("other", returning("old"))
 	next.Handle("job", returning("next"))
 	f.start(old)
@@ -219,7 +222,8 @@ func TestASuccessAfterTheTimeoutIsATimeout(t *testing.T) {
 
 func TestAHandlerThatIgnoresItsContextLosesItsSlot(t *testing.T) {
 	f := setUp(t)
-	hung, following := f.enqueue("hang"), f.enqueue(nil)
+	hung := f.enqueue("hang")
+	following := f.enqueue(nil)
 	started := make(chan struct{})
 	drain := f.start(&Worker{Lease: 6 * time.Second, Default: func(_ context.Context, job *Job) (any, error) {
 		if job.RunID == hung {

@@ -336,7 +336,8 @@ class Round:
 def cluster(directory: Path, size: int, queues: dict[str, str]) -> Iterator[tuple[str, list[int]]]:
     """Yields the endpoints and the process ids."""
     directory.mkdir()
-    token, ports = harness.create_keys(harness.BINARY, directory), harness.free_ports(2 * size)
+    token = harness.create_keys(harness.BINARY, directory)
+    ports = harness.free_ports(2 * size)
     members = ",".join(f"{n + 1}={harness.HOST}:{ports[2 * n + 1]}" for n in range(size))
     with ExitStack() as stack:
         nodes: list[Any] = []

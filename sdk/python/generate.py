@@ -14,7 +14,8 @@ type Schema = dict[str, Any]
 
 NOTICE = "Generated from the OpenAPI document by `make generate`. Do not edit."
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
-JSON, NDJSON = "application/json", "application/x-ndjson"
+JSON = "application/json"
+NDJSON = "application/x-ndjson"
 REFERENCE = re.compile(r'"#/components/schemas/([^"]+)"')
 REPEATED_PARAMETERS = ("label", "run_label")
 """The document declares each as one string."""
@@ -173,7 +174,8 @@ class Types:
         self.visited: set[str] = set()
 
     def component(self, key: str) -> str:
-        name, schema = pascal_case(key), self.components[key]
+        name = pascal_case(key)
+        schema = self.components[key]
         if key not in self.visited:
             self.visited.add(key)
             if schema.get("properties") and schema.get("type") == "object":

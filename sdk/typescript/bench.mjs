@@ -107,7 +107,9 @@ async function measure(count, serverPid, children, action) {
     const { user, system } = process.cpuUsage();
     return children.reduce((sum, child) => sum + processorTime(child.pid), user + system);
   };
-  const [serversBefore, before, startedAt] = [processorTime(serverPid), applicationTime(), performance.now()];
+  const serversBefore = processorTime(serverPid);
+  const before = applicationTime();
+  const startedAt = performance.now();
   await action();
   const seconds = (performance.now() - startedAt) / 1000;
   const application = (applicationTime() - before) / count;
@@ -192,7 +194,8 @@ async function runApplication(settings) {
 }
 
 async function startRedis() {
-  const [port, data] = [await freePort(), mkdtempSync(join(tmpdir(), 'campanile-redis-'))];
+  const port = await freePort();
+  const data = mkdtempSync(join(tmpdir(), 'campanile-redis-'));
   const settings = { bind: '127.0.0.1', port, dir: data, save: '', appendonly: 'yes', appendfsync: 'always' };
   const child = spawn(
     'redis-server',

@@ -80,9 +80,12 @@ class Play(Case):
     def __init__(self, node, server):
         super().__init__()
         self.setUp()
-        self.node, self.server, self.name = node, server, f"t{unique()}"
+        self.node = node
+        self.server = server
+        self.name = f"t{unique()}"
         self.path = f"/v1/namespaces/{self.name}"
-        self.sent, self.runs = 0, {}
+        self.sent = 0
+        self.runs = {}
         self.readers = {self.name: "s"}
         """The topics in which unread messages count, with the source that reads each."""
         self.destroyed = 0
@@ -238,7 +241,8 @@ class Play(Case):
 
     def account(self):
         """Asks the node what it has run and what it reports, and the server what it still has."""
-        account, sources = Account(ran=self.work().total()), {one["name"]: one for one in self.items("sources")}
+        account = Account(ran=self.work().total())
+        sources = {one["name"]: one for one in self.items("sources")}
         for topic, name in self.readers.items():
             position = {one["id"]: one["next"] for one in sources.get(name, {}).get("partitions", [])}
             account.in_broker += self.server.unread(topic, position)

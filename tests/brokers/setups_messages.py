@@ -52,7 +52,8 @@ def a_corrected_source_replays_what_it_rejected(play):
 
 @row(RabbitMq)
 def gzip_is_read_and_a_large_message_is_kept_whole(play):
-    expect_dead_letters, large = with_dead_letters(play), json.dumps("x" * 600_000)
+    expect_dead_letters = with_dead_letters(play)
+    large = json.dumps("x" * 600_000)
     play.read()
     play.send_one(large.encode())
     [packed] = play.ran([play.send_one(gzip.compress(b'{"a": 1}'), native={"content_encoding": "gzip"})])
@@ -110,7 +111,8 @@ def a_full_quota_lets_awaited_events_through(play, ahead):
     wait_for("the workflows", lambda: [one["state"] for one in play.items("tasks/t/runs")] == succeeded)
     # An order has run as a workflow, and a payment as its step.
     for one in play.items("tasks/t/runs"):
-        whole, [step] = play.call("GET", f"runs/{one['id']}"), play.items(f"runs/{one['id']}/steps")
+        whole = play.call("GET", f"runs/{one['id']}")
+        [step] = play.items(f"runs/{one['id']}/steps")
         assert step["output"]["n"] == payments[whole["payload"]["n"]]
         play.runs |= {one["id"]: whole, f"{one['id']}/paid": {"payload": step["output"]}}
     return Account(ran=2 * len(orders))
@@ -493,7 +495,8 @@ def publisher(play, **fields):
 @row(Nats, long=True)
 def two_clusters_publish_the_same_occurrence(play):
     play.begin()
-    nodes, at = [play.new_node(), play.new_node()], (now() + timedelta(seconds=3)).isoformat(timespec="seconds")
+    nodes = [play.new_node(), play.new_node()]
+    at = (now() + timedelta(seconds=3)).isoformat(timespec="seconds")
     for node, number in zip(nodes, play.numbers(2), strict=True):
         node.call("PUT", f"{DEFAULT}/secrets/{play.name}", {"value": PASSWORD})
         play.put_broker(node, namespaces=["default"])

@@ -34,7 +34,9 @@ def a_subject_in_two_streams_fails_and_names_them(play):
 
 @row(Nats)
 def a_stream_that_appears_later_needs_its_own_source(play):
-    old, new, topic = f"{play.name}eu", f"{play.name}za", f"{play.name}.*"
+    old = f"{play.name}eu"
+    new = f"{play.name}za"
+    topic = f"{play.name}.*"
     play.readers = {old: "s", new: "b"}
     first = create_streams(play, "eu")
     play.read(topic=topic)
@@ -85,7 +87,8 @@ def an_edited_stream_is_not_taken_for_a_new_one(play):
 @row(Nats, and_stays_shorter=0, and_grows_past_the_position=5)
 def a_stream_loses_its_end(play, newer):
     play.use_own_server()
-    data, earlier = play.server.directory / "data", play.server.directory / "earlier"
+    data = play.server.directory / "data"
+    earlier = play.server.directory / "earlier"
     play.server.create_topic(play.name)
     play.send(50)
     play.server.stop()
@@ -372,8 +375,10 @@ def a_last_record_that_has_expired_is_no_alarm(play):
 @row(Kafka, long=True, during_a_pause="paused", after_a_read="reading", before_the_connection_has_read="idle")
 def an_unclean_election_asks_for_a_seek(play, state):
     play.use_own_node()
-    server, send = play.server, functools.partial(play.send, native={"partition": 0})
-    leader, follower = play.new_server(Kafka, server), play.new_server(Kafka, server)
+    server = play.server
+    send = functools.partial(play.send, native={"partition": 0})
+    leader = play.new_server(Kafka, server)
+    follower = play.new_server(Kafka, server)
     # The second partition keeps the source connected.
     server.create_topic(play.name, [[leader, follower], [server, leader]])
     play.read()
@@ -512,7 +517,8 @@ def a_deleted_source_leaves_its_shared_subscription(play):
 
 @row(Mosquitto)
 def a_new_topic_keeps_the_session_and_leaves_the_old_one(play):
-    old, new = f"{play.name}/old", f"{play.name}/new"
+    old = f"{play.name}/old"
+    new = f"{play.name}/new"
     play.read(topic=f"$share/g/{old}")
     play.pause()
     waiting = play.send(5, old)

@@ -59,7 +59,9 @@ class EveryBroker:
         self.nodes = nodes
 
     def setUp(self):
-        self.node, self.name, self.runs = self.nodes[0], f"t{unique()}", {}
+        self.node = self.nodes[0]
+        self.name = f"t{unique()}"
+        self.runs = {}
         self.path = f"/v1/namespaces/{self.name}"
         self.node.call("PUT", self.path, {})
         self.call("PUT", "tasks/t", {"triggers": [{"event": {"type": "shop.*"}}], "target": QUEUE})
@@ -204,7 +206,8 @@ class EveryBroker:
 
     def flow_during(self, fault):
         """Publishes before, during and after a fault. Odd messages have no id."""
-        sent, is_done = [], threading.Event()
+        sent = []
+        is_done = threading.Event()
 
         def send():
             while not is_done.wait(0.02):
@@ -293,7 +296,8 @@ class EveryBroker:
         self.put_publisher(format="cloudevents")
         wrapped = self.publish_run(payload)
         messages = {occurrence_of(one): one for one in self.server.consume(self.name, 2)}
-        first, second = messages[bare["occurrence_id"]], messages[wrapped["occurrence_id"]]
+        first = messages[bare["occurrence_id"]]
+        second = messages[wrapped["occurrence_id"]]
         self.assertEqual((first.content_type, json.loads(first.body)), ("application/json", payload))
         self.assertEqual(first.headers["campanile-run-id"], bare["id"])
         event = json.loads(second.body)
@@ -325,7 +329,8 @@ class EveryBroker:
             self.expect_runs(range(6))
 
     def test_a_namespace_that_the_broker_does_not_allow(self):
-        source, target = {"broker": self.name, "topic": self.name}, {"publish": {"broker": self.name, "topic": "t"}}
+        source = {"broker": self.name, "topic": self.name}
+        target = {"publish": {"broker": self.name, "topic": "t"}}
         for path, body in [("sources/s", source), ("tasks/out", {"target": target})]:
             status, problem = self.node.send("PUT", f"{DEFAULT}/{path}", body)
             self.assertEqual((status, problem["code"]), (403, "forbidden"))

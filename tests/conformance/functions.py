@@ -95,7 +95,8 @@ class Function:
     """A run of a script, and its retries."""
 
     def __init__(self, scenario, script):
-        self.scenario, self.node = scenario, scenario.node
+        self.scenario = scenario
+        self.node = scenario.node
         self.file = scenario.directory / unique()
         self.runs = []
         self.deploy(*script)

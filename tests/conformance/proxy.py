@@ -149,7 +149,8 @@ class Handler(BaseHTTPRequestHandler):
         call.response = content
         call.status = response.status
         if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
-            proxy.drop_response, proxy.dropped = None, call
+            proxy.drop_response = None
+            proxy.dropped = call
             if proxy.drops_silently:
                 select.select([self.connection], [], [], DEADLINE_SECONDS)
             return False

@@ -123,10 +123,12 @@ class Scenario(ExitStack):
     def __init__(self, language, nodes, peers):
         super().__init__()
         self.language = language
-        self.nodes, self.peers = nodes, peers
+        self.nodes = nodes
+        self.peers = peers
         self.node = nodes[0]
         """The node that gets the test's own requests."""
-        self.queue, self.task = f"queue-{unique()}", f"task-{unique()}"
+        self.queue = f"queue-{unique()}"
+        self.task = f"task-{unique()}"
         self.has_task = False
         self.variables = {"CONFORMANCE_TASKS": self.task} if language in ("rust-app", EMBEDDED) else {}
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
@@ -156,8 +158,10 @@ class Scenario(ExitStack):
 
     def start_embedded(self, arguments):
         """The program's node joins the cluster as a learner, so that killing it costs no vote."""
-        number, (listen, peer) = next(EMBEDDED_IDS), (f"{HOST}:{port}" for port in free_ports(2))
-        data, peers = str(self.directory / f"data{number}"), [*self.peers, (number, peer)]
+        number = next(EMBEDDED_IDS)
+        (listen, peer) = (f"{HOST}:{port}" for port in free_ports(2))
+        data = str(self.directory / f"data{number}")
+        peers = [*self.peers, (number, peer)]
         node = json.dumps({"id": number, "data": data, "peers": peers, "listen": listen})
         self.callback(lambda: self.node.call("DELETE", f"/v1/cluster/nodes/{number}"))
         worker = self.start_program(arguments, CONFORMANCE_NODE=node)
@@ -198,7 +202,8 @@ class Scenario(ExitStack):
         self.has_task = True
 
     def submit(self, payload, headers=None, **options):
-        body, headers = {"payload": payload, **options}, {"idempotency-key": unique(), **(headers or {})}
+        body = {"payload": payload, **options}
+        headers = {"idempotency-key": unique(), **(headers or {})}
         return self.node.call("POST", f"{DEFAULT}/tasks/{self.task}/trigger", body, headers)["run"]
 
     def finish_by_hand(self, output):
@@ -231,7 +236,8 @@ def endpoint(node):
 
 def wait_for_heartbeats(scenario, proxy, worker, leases):
     """Waits until the heartbeats that the node accepts from now on span this many short leases."""
-    earlier, since = len(proxy.calls("heartbeats")), time.monotonic()
+    earlier = len(proxy.calls("heartbeats"))
+    since = time.monotonic()
 
     def is_long_enough():
         expect(worker.process.poll() is None, f"the worker exited with status {worker.process.returncode}")

@@ -127,7 +127,8 @@ class Rules(FunctionCase):
 
     @everywhere
     def test_rule_1_a_failed_attempt_in_all_waits_for_the_bodies_and_wins(self, s):
-        gate, other = s.gate(), s.gate()
+        gate = s.gate()
+        other = s.gate()
         members = run("slow", 1, file=gate), s.call("parcel"), run("flaky", 3, do="fail", attempt=1, file=other)
         function = s.start(together(*members))
         function.wait_for_body("slow")
@@ -193,7 +194,8 @@ class Rules(FunctionCase):
         function = s.start(
             attempt(run("replayed", do="fatal")), attempt(wait("late", ms=1)), attempt(run("last", do="fatal"))
         )
-        output, steps = function.output(), function.steps()
+        output = function.output()
+        steps = function.steps()
         self.assertEqual([one.pop("timed_out", False) for one in output], [False, True, False])
         self.assertEqual(output, [{"failed": name, "why": steps[name]["why"]} for name in ("replayed", "late", "last")])
         self.assertIn("asked to stop", output[0]["why"])
@@ -237,7 +239,8 @@ class Rules(FunctionCase):
     @everywhere
     def test_rule_5_changed_code_stops_by_name(self, s):
         """Otherwise a renamed step would charge again."""
-        first, charge = run("first"), run("charge", 5)
+        first = run("first")
+        charge = run("charge", 5)
         function = s.start(first, charge, THROW)
         function.ended("failed")
         for rest in ([run("renamed", 5)], [], [run("charge", 6)], [sleep("charge")], [wait("inserted"), charge]):
@@ -257,7 +260,9 @@ class Rules(FunctionCase):
 
     @everywhere
     def test_rule_6_changed_exempts_a_step(self, s):
-        old, new, kept = run("changed", 1), run("changed", 2), run("kept", 3)
+        old = run("changed", 1)
+        new = run("changed", 2)
+        kept = run("kept", 3)
         for before, after, output, bodies in (
             ([kept], [new, kept], [2, 3], ["kept", "changed"]),
             ([old, kept], [kept, run("more")], [3, None], ["changed", "kept", "more"]),
@@ -280,7 +285,8 @@ class Rules(FunctionCase):
     @everywhere
     def test_rule_6_an_approval_holds_only_for_what_was_approved(self, s):
         for code in (lambda n: [wait("changed", input=n)], lambda n: [run("changed", n), wait("approve")]):
-            function, name = s.start(*code(5)), code(5)[-1]["name"]
+            function = s.start(*code(5))
+            name = code(5)[-1]["name"]
             function.parked_at(name)
             function.deploy(*code(500), run("pay"))
             function.post(f"steps/{name}/signal")
@@ -363,14 +369,16 @@ class Rules(FunctionCase):
 
     @through_the_proxy
     def test_a_result_outlasts_a_proxy_that_restarts(self, s):
-        statuses, s.proxy.refuses_as_node = [404, 408, 403, 404], False
+        statuses = [404, 408, 403, 404]
+        s.proxy.refuses_as_node = False
         s.proxy.refuse = lambda call: call.kind == "steps" and statuses and statuses.pop()
         function = s.start(run("charge", 5))
         self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
 
     @only_in("python", ASYNCIO, "typescript", "go")
     def test_a_proxys_rejection_counts_only_if_it_is_about_the_body(self, s):
-        statuses, s.proxy.refuses_as_node = [400, 422, 413], False
+        statuses = [400, 422, 413]
+        s.proxy.refuses_as_node = False
         s.proxy.refuse = lambda call: call.kind == "steps" and statuses and statuses.pop()
         function = s.start(run("charge", 5))
         self.assertEqual((function.output(), function.bodies(), statuses), ([5], ["charge"], []))
@@ -473,7 +481,8 @@ class Workers(FunctionCase):
 
     @through_the_proxy
     def test_a_worker_that_is_killed_between_effect_and_commit(self, s):
-        gate, worker = s.gate(), s.work(lease=SHORT_LEASE)
+        gate = s.gate()
+        worker = s.work(lease=SHORT_LEASE)
         function = s.start(run("reserve"), run("charge", 5, file=gate), run("mail"))
         function.wait_for_body("charge")
         worker.kill()
@@ -494,11 +503,13 @@ class Workers(FunctionCase):
             times = [one.received_at for one in s.proxy.calls("steps")]
             return call.kind in kinds and (not times or times[-1] - times[0] < seconds) and next(statuses)
 
-        gate, statuses = s.gate(), itertools.cycle((404, 408))
+        gate = s.gate()
+        statuses = itertools.cycle((404, 408))
         s.work(lease=lease)
         function = s.start(run("charge", 5, file=gate), run("mail"))
         function.wait_for_body("charge")
-        s.proxy.refuses_as_node, s.proxy.refuse = False, refuse
+        s.proxy.refuses_as_node = False
+        s.proxy.refuse = refuse
         gate.touch()
         ended = function.ended()
         self.assertEqual((ended["output"], ended["attempt"], function.bodies()), ([5, None], 1, ["charge", "mail"]))

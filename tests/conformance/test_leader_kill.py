@@ -8,7 +8,8 @@ from support.harness import DEADLINE_SECONDS, DEFAULT, wait_for
 
 CONCURRENCY = 16
 HELD = CONCURRENCY // 2
-BEFORE, AFTER = 30, 90
+BEFORE = 30
+AFTER = 90
 """Each language's short runs before and after the point at which the languages wait for each other."""
 
 

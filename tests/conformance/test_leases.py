@@ -34,7 +34,8 @@ def reported_results(proxy, run):
 class Leases(ClusterCase):
     def start_held(self, scenario, action, concurrency=1):
         """Returns a run whose handler has started, its worker, and the proxy that the worker connects to."""
-        run, proxy = scenario.trigger_held(action), scenario.start_proxy()
+        run = scenario.trigger_held(action)
+        proxy = scenario.start_proxy()
         worker = scenario.start_worker(proxy.endpoint, lease=SHORT_LEASE, concurrency=concurrency)
         worker.wait_for_event("start", run)
         return run, worker, proxy
@@ -133,11 +134,13 @@ class Leases(ClusterCase):
         def accepted():
             return [call for call in proxy.calls("heartbeats") if call.status == 200]
 
-        dns, pipe = scenario.directory / "dns", scenario.directory / "pipe"
+        dns = scenario.directory / "dns"
+        pipe = scenario.directory / "pipe"
         dns.touch()
         os.mkfifo(pipe)
         scenario.variables |= {"LD_PRELOAD": library, "CONFORMANCE_DNS": str(dns)}
-        run, proxy = scenario.trigger_held("block", pipe=str(pipe)), scenario.start_proxy()
+        run = scenario.trigger_held("block", pipe=str(pipe))
+        proxy = scenario.start_proxy()
         # The heartbeats are further apart than the 5 s for which HTTP clients usually keep a connection.
         worker = scenario.start_worker(f"http://node.test:{proxy.server_port}", lease=17)
         worker.wait_for_event("start", run)
@@ -149,7 +152,8 @@ class Leases(ClusterCase):
 
     @over_the_network
     def test_a_new_worker_starts_no_handler_before_the_first_heartbeat_has_succeeded(self, scenario):
-        run, proxy = scenario.trigger("echo"), scenario.start_proxy()
+        run = scenario.trigger("echo")
+        proxy = scenario.start_proxy()
         proxy.drop_requests = {"heartbeats"}
         worker = scenario.start_worker(proxy.endpoint)
         wait_for("repeated heartbeats", lambda: len(proxy.calls("heartbeats")) >= 3)

@@ -18,9 +18,11 @@ class Recovery(ClusterCase):
 
     @over_the_network
     def test_a_result_and_later_claims_wait_for_a_new_token(self, scenario):
-        (name, old), (_, new) = scenario.create_token(), scenario.create_token()
+        (name, old) = scenario.create_token()
+        (_, new) = scenario.create_token()
         scenario.write_token(old)
-        run, proxy = scenario.trigger_held("wait"), scenario.start_proxy()
+        run = scenario.trigger_held("wait")
+        proxy = scenario.start_proxy()
         worker = scenario.start_worker(proxy.endpoint)
         worker.wait_for_event("start", run)
         scenario.node.call("DELETE", f"/v1/tokens/{name}")
@@ -32,9 +34,11 @@ class Recovery(ClusterCase):
 
     @over_the_network
     def test_heartbeats_get_a_new_token_while_the_handler_blocks(self, scenario):
-        (name, old), (_, new) = scenario.create_token(), scenario.create_token()
+        (name, old) = scenario.create_token()
+        (_, new) = scenario.create_token()
         scenario.write_token(old)
-        run, proxy = scenario.trigger_held("block"), scenario.start_proxy()
+        run = scenario.trigger_held("block")
+        proxy = scenario.start_proxy()
         worker = scenario.start_worker(proxy.endpoint, lease=SHORT_LEASE)
         worker.wait_for_event("start", run)
         scenario.write_token(new)
@@ -54,7 +58,8 @@ class Recovery(ClusterCase):
 
     def lose_response(self, scenario, kind):
         """Checks that a run succeeds although a response is lost. Returns that call's request, and the next one."""
-        run, proxy = scenario.trigger("echo"), scenario.start_proxy()
+        run = scenario.trigger("echo")
+        proxy = scenario.start_proxy()
         proxy.drop_response = kind
         worker = scenario.start_worker(proxy.endpoint)
         lost = wait_for("the lost response", lambda: proxy.dropped)
@@ -83,14 +88,16 @@ class Recovery(ClusterCase):
             return call.kind == "completions" and any(item["result"] == "succeed" for item in call.request["runs"])
 
         proxy = scenario.start_proxy()
-        proxy.refuses_as_node, proxy.refuse = False, lambda call: has_success(call) and 400
+        proxy.refuses_as_node = False
+        proxy.refuse = lambda call: has_success(call) and 400
         run = scenario.trigger("echo")
         scenario.start_worker(proxy.endpoint)
         self.assertEqual(results(scenario.ended(run, "failed")), ["failed"])
 
     @over_the_network
     def test_a_result_outlasts_a_proxy_that_rejects_everything_for_a_time(self, scenario):
-        statuses, proxy = [400, 422, 413, 400, 400], scenario.start_proxy()
+        statuses = [400, 422, 413, 400, 400]
+        proxy = scenario.start_proxy()
         proxy.refuses_as_node = False
         proxy.refuse = lambda call: call.kind == "completions" and statuses and statuses.pop()
         run = scenario.trigger("echo")
@@ -107,7 +114,8 @@ class Recovery(ClusterCase):
 
         # A call that waited for a third of the lease would outlast the timeout.
         scenario.put_task(timeout="18s")
-        runs, proxy = [scenario.trigger_held("wait"), scenario.trigger("echo")], scenario.start_proxy()
+        runs = [scenario.trigger_held("wait"), scenario.trigger("echo")]
+        proxy = scenario.start_proxy()
         proxy.swallow = swallow_first
         worker = scenario.start_worker(proxy.endpoint, lease=60, concurrency=3)
         for run in runs:

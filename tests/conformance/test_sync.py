@@ -31,14 +31,16 @@ class Sync(ClusterCase):
 
     @with_every_app
     def test_only_force_takes_the_task_of_another_named_app(self, scenario):
-        task, labels = scenario.task, {"campanile/app": "true", "campanile/app-name": "billing"}
+        task = scenario.task
+        labels = {"campanile/app": "true", "campanile/app-name": "billing"}
         scenario.put_task(labels=labels)
         changes, warnings = scenario.sync({task: {}})
         self.assertEqual((changes, of_tasks(scenario, task, field="labels")), ({task: "skipped"}, [labels]))
         self.assertRegex(warnings, f"{task}.*billing.*{scenario.queue}.*force")
         self.assertIn("billing", scenario.start_script("enqueue", payloads=[1]).answer("error"))
         self.assertEqual(scenario.runs(), [])
-        foreign, shared = scenario.submit(1), unique()
+        foreign = scenario.submit(1)
+        shared = unique()
         scenario.node.call("PUT", f"{DEFAULT}/tasks/{shared}", {"target": {"queue": {"name": scenario.queue}}})
         scenario.start_script("work", {task: {}, shared: {}})
         scenario.ended(scenario.node.trigger(DEFAULT, shared))
@@ -51,8 +53,10 @@ class Sync(ClusterCase):
 
     @with_every_app
     def test_a_task_that_left_the_code_is_reported_and_keeps_its_runs(self, scenario):
-        left, stays = scenario.task, unique()
-        old, new = {left: {"every": YEAR}, stays: {}}, {stays: {}}
+        left = scenario.task
+        stays = unique()
+        old = {left: {"every": YEAR}, stays: {}}
+        new = {stays: {}}
         scenario.sync(old)
         runs = [scenario.submit(1), scenario.submit(2, delay="1h")]
         changes, warnings = scenario.sync(new)
@@ -74,7 +78,8 @@ class Sync(ClusterCase):
         def queued(queue):
             return [run["id"] for run in scenario.node.items(f"{DEFAULT}/queues/{queue}/runs")]
 
-        old, code = unique(), {scenario.task: {}}
+        old = unique()
+        code = {scenario.task: {}}
         scenario.sync({scenario.task: {"queue": old}})
         run = scenario.submit(1)
         self.assertRegex(scenario.sync(code)[1], f"{old}.*campanile run move --task {scenario.task}")
@@ -84,7 +89,8 @@ class Sync(ClusterCase):
 
     @with_every_app
     def test_a_former_name_stops_firing_until_a_rollback_and_its_jobs_are_done(self, scenario):
-        former, name = scenario.task, unique()
+        former = scenario.task
+        name = unique()
         scenario.sync({former: {"every": YEAR}})
         waiting = scenario.submit("before")
         code = {name: {"every": YEAR, "former_names": [former]}}

@@ -18,7 +18,9 @@ def poll_seconds(call):
 def start_busy_worker(scenario):
     """Returns a worker and the run that fills its only slot until `let_finish`."""
     scenario.put_task()
-    run, file, proxy = scenario.submit("held"), scenario.directory / "finish", scenario.start_proxy()
+    run = scenario.submit("held")
+    file = scenario.directory / "finish"
+    proxy = scenario.start_proxy()
     worker = scenario.start_script("work", {scenario.task: {"file": str(file)}}, through=proxy)
     wait_for("the first heartbeat", lambda: any(call.status == 200 for call in proxy.calls("heartbeats")))
     scenario.node.wait_for_run(DEFAULT, run, "running")
@@ -48,7 +50,8 @@ class TypedJobs(ClusterCase):
     @in_every_sdk
     def test_an_unreadable_payload_is_left_to_a_worker_with_other_code(self, scenario):
         start_busy_worker(scenario)
-        run, following = scenario.submit("text"), scenario.submit(7)
+        run = scenario.submit("text")
+        following = scenario.submit(7)
         old = scenario.start_script("work", {scenario.task: {"numbers": True}})
         self.assertEqual(scenario.ended(following)["output"], 7)
         scenario.let_finish()
@@ -111,7 +114,8 @@ class TypedJobs(ClusterCase):
     @only_in("python", "typescript")
     def test_a_worker_warns_once_if_a_steps_name_gives_it_another_tasks_job(self, scenario):
         scenario.put_task()
-        workflow, steps = unique(), {"notify": {"task": scenario.task}}
+        workflow = unique()
+        steps = {"notify": {"task": scenario.task}}
         scenario.node.call("PUT", f"{DEFAULT}/tasks/{workflow}", {"target": {"workflow": {"steps": steps}}})
         worker = scenario.start_script("work_plain", task="notify")
         for _ in range(2):
@@ -122,7 +126,8 @@ class TypedJobs(ClusterCase):
     @in_every_sdk
     def test_a_wait_outlasts_an_outage_and_shortens_its_polls_after_a_504(self, scenario):
         scenario.put_task()
-        run, proxy = scenario.submit(1), scenario.start_proxy()
+        run = scenario.submit(1)
+        proxy = scenario.start_proxy()
         # More failures than the six back-offs of a call.
         proxy.failures = [504, 503, 503, None, 502, 503, None, 503]
         waiter = scenario.start_script("result", run=run, through=proxy)

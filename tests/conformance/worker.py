@@ -20,7 +20,8 @@ LANGUAGES = (*REMOTE, EMBEDDED)
 @functools.cache
 def go_worker():
     """Builds the program, unless it is up to date. Each checkout has its own in the cache."""
-    variables, program = go_environment(), CACHE / f"go/conformance-{zlib.crc32(bytes(ROOT))}"
+    variables = go_environment()
+    program = CACHE / f"go/conformance-{zlib.crc32(bytes(ROOT))}"
     program.parent.mkdir(parents=True, exist_ok=True)
     command = ["flock", f"{program}.lock", "go", "build", "-o", program, "./internal/conformance"]
     subprocess.run(command, cwd=ROOT / "sdk/go", env=variables, check=True)
@@ -53,7 +54,8 @@ class Worker:
 
     def __init__(self, command, arguments, directory, variables):
         name = unique()
-        self.stdout, self.stderr = directory / f"{name}.out", directory / f"{name}.err"
+        self.stdout = directory / f"{name}.out"
+        self.stderr = directory / f"{name}.err"
         with self.stdout.open("wb") as stdout, self.stderr.open("wb") as stderr:
             self.process = subprocess.Popen(
                 [*command, *map(str, arguments)],

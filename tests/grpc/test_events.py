@@ -31,7 +31,8 @@ class Events(SharedNodeCase):
     def test_an_event_fires_a_task_once(self):
         self.put(triggers=[{"event": {"type": "order.*"}}])
         paid = event("1", data_json='{"order": 7}', attributes={"subject": "ann"})
-        [first], [second] = self.send(paid), self.send(paid)
+        [first] = self.send(paid)
+        [second] = self.send(paid)
         self.assertEqual((first.duplicate, first.matched, second.duplicate), (False, 1, True))
         claimed = self.take()
         self.assertEqual(claimed.payload_json, '{"order":7}')

@@ -21,7 +21,8 @@ class Subscriptions(SharedNodeCase):
         self.task = self.put(retry={"max_attempts": 2})
 
     def test_a_run_is_followed_from_its_current_state_to_its_end(self):
-        id, stream = self.trigger(), self.stream()
+        id = self.trigger()
+        stream = self.stream()
         stream.subscribe(run=id)
         self.complete(self.take(), "FAIL", retry_after={"nanos": 1})
         run = self.take()
@@ -34,14 +35,16 @@ class Subscriptions(SharedNodeCase):
         self.assertEqual((responses[-2].state.attempt, responses[-2].state.at), (2, self.get_run(id).finished_at))
 
     def test_a_run_that_has_ended_gives_its_last_state(self):
-        id, stream = self.trigger(), self.stream()
+        id = self.trigger()
+        stream = self.stream()
         self.call("Runs.Cancel", run=id)
         stream.subscribe(run=id)
         self.assertEqual(summaries(stream.until("ended")), ["cancelled", "ended"])
 
     def test_a_subscription_ends_with_a_run_whose_task_is_deleted(self):
         self.put("once", on_finish="delete", schedules=[{"delay": "0s"}])
-        once, deleted = self.take(), self.trigger()
+        once = self.take()
+        deleted = self.trigger()
         for id, end, state in [
             (once.run, lambda: self.complete(once), "succeeded"),
             (deleted, lambda: self.call("Tasks.Delete", name="a", cancel_runs=True), "cancelled"),
@@ -58,25 +61,30 @@ class Subscriptions(SharedNodeCase):
         self.assertEqual(self.trigger(), stream.next().state.run)
         self.call("Tasks.Delete", name="a")
         self.put()
-        id, response = self.trigger(), stream.next()
+        id = self.trigger()
+        response = stream.next()
         self.assertIn(response.error.code or response.state.run, ("task_not_found", id))
 
     def test_subscriptions_see_only_their_subjects(self):
         self.put("b")
-        stream, elsewhere = self.stream(), self.connect()
+        stream = self.stream()
+        elsewhere = self.connect()
         elsewhere.namespace = self.new_namespace()
         elsewhere.call("Tasks.Put", name="a", definition_json=self.call("Tasks.Get", name="a").task.definition_json)
         for id, fields in [("all", {}), ("name", {"task": "a"}), ("id", {"task": self.task.id})]:
             stream.subscribe(id, **fields)
         elsewhere.call("Tasks.Trigger", name="a")
-        b, a = self.trigger("b"), self.trigger("a")
+        b = self.trigger("b")
+        a = self.trigger("a")
         seen = {}
         for response in (stream.next() for _ in range(4)):
             seen.setdefault(response.id, []).append(response.state.run)
         self.assertEqual(seen, {"all": [b, a], "name": [a], "id": [a]})
 
     def test_progress_arrives_for_runs_that_started_before_or_after(self):
-        id, before, after = self.trigger(), self.stream(), self.stream()
+        id = self.trigger()
+        before = self.stream()
+        after = self.stream()
         before.subscribe()
         run = self.take()
         self.heartbeat(run, progress=0.25)
@@ -91,7 +99,9 @@ class Subscriptions(SharedNodeCase):
 
     def test_a_workflow_reports_its_steps_and_their_share(self):
         self.put_workflow(first={"target": QUEUE}, second={"target": QUEUE, "needs": ["first"]})
-        id, first, stream = self.trigger("flow"), self.take(), self.stream()
+        id = self.trigger("flow")
+        first = self.take()
+        stream = self.stream()
         stream.subscribe(run=id)
         self.assertEqual(summary(stream.next()), "running")
         self.heartbeat(first, progress=0.75)
@@ -106,7 +116,8 @@ class Subscriptions(SharedNodeCase):
 
     def test_a_run_with_parts_reports_their_share(self):
         self.put("wide", shards=4)
-        id, stream = self.trigger("wide"), self.stream()
+        id = self.trigger("wide")
+        stream = self.stream()
         stream.subscribe(run=id)
         self.complete(self.take())
         progress = next(one.progress for one in stream.responses if one.progress.fraction)
@@ -132,7 +143,9 @@ class Subscriptions(SharedNodeCase):
         self.assertEqual(stream.next().state.task, "b")
 
     def test_cancel_answers_with_the_run(self):
-        id, run, stream = self.trigger(), self.take(), self.stream()
+        id = self.trigger()
+        run = self.take()
+        stream = self.stream()
         response = stream.ask("c", cancel={"run": id, "grace": {"seconds": 600}})
         self.assertEqual((response.id, response.cancelled.id), ("c", id))
         result = self.heartbeat(run)
@@ -163,7 +176,8 @@ class Subscriptions(SharedNodeCase):
         self.assertEqual(summary(response), "run_not_found")
 
     def test_every_position_resumes_without_loss_or_repetition(self):
-        id, stream = self.trigger(), self.stream()
+        id = self.trigger()
+        stream = self.stream()
         stream.subscribe(run=id)
         self.complete(self.take())
         responses = stream.until("ended")
@@ -173,7 +187,8 @@ class Subscriptions(SharedNodeCase):
             self.assertEqual(stream.until("ended")[:-1], responses[index + 1 : -1])
 
     def test_a_position_may_lie_between_states_that_one_write_caused(self):
-        ids, stream = [self.trigger() for _ in range(3)], self.stream()
+        ids = [self.trigger() for _ in range(3)]
+        stream = self.stream()
         start = stream.subscribe().position
         self.call("Tasks.Delete", name="a", cancel_runs=True)
         responses = [stream.next() for _ in ids]
@@ -184,7 +199,9 @@ class Subscriptions(SharedNodeCase):
             self.assertEqual([resumed.next() for _ in ids[index:]], responses[index:])
 
     def test_a_half_closed_stream_ends_with_its_last_subscription(self):
-        id, stream, empty = self.trigger(), self.stream(), self.stream()
+        id = self.trigger()
+        stream = self.stream()
+        empty = self.stream()
         stream.send("s", subscribe={"run": id})
         stream.half_close()
         self.assertEqual(summaries(stream.until("pending")), ["subscribed", "pending"])
@@ -224,7 +241,9 @@ class Nodes(GrpcCase):
     def test_a_stream_resumes_on_another_node_after_its_node_stops(self):
         self.start(count=3)
         self.put()
-        id, stream, idle = self.trigger(), self.stream(), self.stream()
+        id = self.trigger()
+        stream = self.stream()
+        idle = self.stream()
         stream.subscribe(run=id)
         position = stream.next().position
         idle.ask("s", unsubscribe={})

@@ -74,7 +74,8 @@ class Runs(SharedNodeCase):
         self.refused("FAILED_PRECONDITION", "run_finished", "Runs.Cancel", run=id)
 
     def test_cancel_gives_the_worker_a_grace_period(self):
-        id, claimed = self.trigger(), self.take()
+        id = self.trigger()
+        claimed = self.take()
         for seconds, code in [(-1, "invalid_field"), (3601, "limit_exceeded"), (2**63 - 1, "limit_exceeded")]:
             self.refused("INVALID_ARGUMENT", code, "Runs.Cancel", field="grace", run=id, grace={"seconds": seconds})
         self.call("Runs.Cancel", run=id, grace={"seconds": 600})
@@ -96,7 +97,8 @@ class Runs(SharedNodeCase):
 
     def test_a_part_names_its_run(self):
         self.put("wide", shards=2)
-        id, claimed = self.trigger("wide"), self.take()
+        id = self.trigger("wide")
+        claimed = self.take()
         self.assertEqual((claimed.part.of, claimed.part.total), (id, 2))
         self.assertEqual(self.get_run(claimed.run).part, claimed.part)
 
@@ -107,7 +109,8 @@ class Workflows(SharedNodeCase):
 
     def test_a_workflow_runs_through_a_worker_and_a_signal(self):
         self.put_workflow(work={"target": QUEUE}, approve={"needs": ["work"], "signal": {}})
-        id, claimed = self.start_flow(payload_json=BIG_NUMBERS), self.take()
+        id = self.start_flow(payload_json=BIG_NUMBERS)
+        claimed = self.take()
         self.assertEqual(claimed.payload_json, BIG_NUMBERS)
         context = claimed.workflow
         self.assertEqual(
@@ -151,7 +154,8 @@ class Workflows(SharedNodeCase):
     def test_steps_that_do_not_fit_the_call_are_refused(self):
         self.put()
         self.put_workflow(work={"target": QUEUE}, approve={"signal": {}})
-        plain, id = self.trigger(), self.start_flow()
+        plain = self.trigger()
+        id = self.start_flow()
         for method in ("Workflows.ListSteps", "Workflows.Signal"):
             self.refused("FAILED_PRECONDITION", "not_a_workflow", method, run=plain, step="work")
             self.refused("NOT_FOUND", "step_not_found", method, run=id, step="missing")

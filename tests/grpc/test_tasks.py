@@ -27,7 +27,8 @@ class Tasks(SharedNodeCase):
 
     def test_get_agrees_with_http(self):
         written = self.put(schedules=YEARLY)
-        task, view = self.get(written.id), self.node.get(f"{self.path}/tasks/a")
+        task = self.get(written.id)
+        view = self.node.get(f"{self.path}/tasks/a")
         self.assertEqual((task.id, task.namespace, task.name), (view["id"], self.namespace, "a"))
         self.assertEqual((task.state, task.version, task.problem), (pb.TASK_STATE_ACTIVE, 1, ""))
         self.assertLessEqual(json.loads(task.definition_json).items(), view.items())

@@ -27,8 +27,10 @@ TRACE_METADATA = [("traceparent", f"00-{TRACE}-00f067aa0ba902b7-01"), ("tracesta
 Health = health_pb2.HealthCheckResponse
 
 # Field numbers of the reflection protocol, which are the same in both versions.
-FILE_CONTAINING_SYMBOL, LIST_SERVICES = 4, 7
-FILE_RESPONSE, LIST_RESPONSE = 4, 6
+FILE_CONTAINING_SYMBOL = 4
+LIST_SERVICES = 7
+FILE_RESPONSE = 4
+LIST_RESPONSE = 6
 
 
 def values(message, number):
@@ -132,7 +134,9 @@ class Messages(SharedNodeCase):
     def test_idle_calls_and_their_connections_outlast_the_timeouts_of_the_node(self):
         self.put()
         self.put("idle", {"queue": {"name": "idle"}})
-        silent, empty, subscribed = self.stream(self.connect()), self.stream(self.connect()), self.stream()
+        silent = self.stream(self.connect())
+        empty = self.stream(self.connect())
+        subscribed = self.stream()
         empty.ask("s", unsubscribe={})
         subscribed.subscribe()
         name, secret = self.new_token("viewer")
@@ -147,7 +151,8 @@ class Messages(SharedNodeCase):
         next(reflection)
         health = health_pb2_grpc.HealthStub(self.connect().channel)
         statuses = health.Watch(health_pb2.HealthCheckRequest(), timeout=DEADLINE_SECONDS)
-        poller, wait = self.connect(), {"seconds": 30}
+        poller = self.connect()
+        wait = {"seconds": 30}
         claim = poller.start("Workers.Claim", poller.request("Workers.Claim", worker="w", queues=["idle"], wait=wait))
         events = poller.start("Events.List", poller.request("Events.List", wait=wait))
 

@@ -48,7 +48,8 @@ class Workers(SharedNodeCase):
         self.assertEqual([run.run for run in waiting.result().runs], [id])
 
     def test_a_claim_reports_a_cancelled_run(self):
-        id, run = self.trigger(), self.take()
+        id = self.trigger()
+        run = self.take()
 
         def cancelled():
             nonlocal id, run
@@ -58,7 +59,8 @@ class Workers(SharedNodeCase):
             if found := waiting.result().cancelled:
                 return found
             # The cancel came before the claim began to wait.
-            id, run = self.trigger(), self.take()
+            id = self.trigger()
+            run = self.take()
             return None
 
         self.assertEqual([lease(one) for one in wait_for("a cancelled run", cancelled)], [lease(run)])
@@ -67,7 +69,8 @@ class Workers(SharedNodeCase):
 
     def test_a_claim_describes_its_worker_and_returns_its_mode(self):
         self.put("render", {"queue": {"name": "q", "labels": {"gpu": "yes"}}})
-        id, about = self.trigger("render"), {"capacity": 4, "labels": {"gpu": "yes"}, "zone": "z", "version": "1.2"}
+        id = self.trigger("render")
+        about = {"capacity": 4, "labels": {"gpu": "yes"}, "zone": "z", "version": "1.2"}
         self.assertEqual(self.claim(wait={}).runs, [])
         self.assertEqual(self.claim(**about).runs[0].run, id)
         [worker] = self.node.items(f"{self.path}/workers")
@@ -77,7 +80,8 @@ class Workers(SharedNodeCase):
             self.assertEqual(self.claim(wait={}).mode, mode)
 
     def test_a_claim_skips_a_missing_queue_unless_it_has_no_other(self):
-        id, claimed = self.trigger(), self.claim(queues=["missing", "q"])
+        id = self.trigger()
+        claimed = self.claim(queues=["missing", "q"])
         self.assertEqual((claimed.runs[0].run, claimed.refused["missing"].code), (id, "queue_not_found"))
         self.refused("NOT_FOUND", "queue_not_found", "Workers.Claim", worker="w", queues=["missing"])
 
@@ -106,7 +110,8 @@ class Workers(SharedNodeCase):
         self.assertEqual(len(first.runs) + len(rest.runs), 9)
 
     def test_the_next_attempt_gets_the_checkpoint(self):
-        id, first = self.trigger(), self.take()
+        id = self.trigger()
+        first = self.take()
         self.assertEqual(self.heartbeat(first, checkpoint_json=BIG_NUMBERS).state, pb.LEASE_STATE_OK)
         result = self.complete(first, "FAIL", error="boom", retry_after={"nanos": 1})
         self.assertEqual((result.run, result.state), (id, runs_pb2.RUN_STATE_RETRYING))
@@ -156,8 +161,11 @@ class Workers(SharedNodeCase):
         self.assertEqual(self.complete(run, "FAIL").error.code, "run_finished")
 
     def test_a_bad_heartbeat_is_refused_alone(self):
-        id, run = self.trigger(), self.take()
-        ok, lost, refused = pb.LEASE_STATE_OK, pb.LEASE_STATE_LOST, pb.LEASE_STATE_REFUSED
+        id = self.trigger()
+        run = self.take()
+        ok = pb.LEASE_STATE_OK
+        lost = pb.LEASE_STATE_LOST
+        refused = pb.LEASE_STATE_REFUSED
         items = [
             ({"progress": 0.5}, ok, ""),
             ({"run": "nonsense"}, refused, "invalid_field"),
@@ -173,7 +181,8 @@ class Workers(SharedNodeCase):
         self.assertEqual(self.get_run(id).progress, 0.5)
 
     def test_a_bad_completion_is_refused_alone(self):
-        id, run = self.trigger(), self.take()
+        id = self.trigger()
+        run = self.take()
         items = [
             ({"run": "nonsense"}, "invalid_field"),
             ({"result": pb.WORK_RESULT_UNSPECIFIED}, "invalid_field"),

@@ -169,7 +169,8 @@ class AgentTest(AgentCase):
             "metadata": {"name": "pod"},
             "spec": {"schedule": "@daily", "jobTemplate": template},
         }
-        programs, tasks = self.directory / "programs.toml", str(self.directory / "tasks.yaml")
+        programs = self.directory / "programs.toml"
+        tasks = str(self.directory / "tasks.yaml")
         for_agents = ["--tz", "UTC", "--queue", "q", "--programs", str(programs)]
         self.cli("import", "crontab", "-", "--source", "a", *for_agents, stdin=crontab)
         self.assertEqual(self.node.get(f"{DEFAULT}/tasks/greet")["target"], {"queue": {"name": "q"}})

@@ -64,7 +64,8 @@ class Order(JobCase):
 
     @pytest.mark.short
     def test_a_retry_holds_up_only_its_key(self):
-        first, second = self.job("a"), self.job("a", priority=50)
+        first = self.job("a")
+        second = self.job("a", priority=50)
         self.assertEqual(self.work(1, {"result": "fail", "error": "later"}), [first])
         other = self.job("b")
         self.assertEqual([run["run"] for run in self.claim(10)], [other])
@@ -74,7 +75,9 @@ class Order(JobCase):
 
     def test_a_dead_letter_a_cancelled_and_a_delayed_job_free_the_key(self):
         self.job("a", delay="1h")
-        failed, cancelled, last = self.job("a"), self.job("a"), self.job("a")
+        failed = self.job("a")
+        cancelled = self.job("a")
+        last = self.job("a")
         self.assertEqual(self.work(1, GIVE_UP), [failed])
         self.assertEqual(self.work(1, {"result": "release", "retry": "1h"}), [cancelled])
         self.assertEqual(self.claim(), [])

@@ -89,7 +89,8 @@ class ByFilter(JobCase):
         self.put("mail", concurrency={"key": "k", "limit": 1, "ordered": True})
         self.submit_all([{"payload": number} for number in range(5)])
         self.cli("run", "cancel", "--task", "mail", "--yes")
-        payloads, selection = [], {"task": "mail", "states": ["cancelled", "failed"], "max": 2}
+        payloads = []
+        selection = {"task": "mail", "states": ["cancelled", "failed"], "max": 2}
         for result in (GIVE_UP, GIVE_UP, SUCCEED):
             page = self.select("retry", **selection)
             selection["page_token"] = page.get("next_page_token")

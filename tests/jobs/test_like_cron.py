@@ -179,7 +179,8 @@ class BesideCron(AgentCase):
     def test_one_crontab_has_equal_effects(self):
         if os.geteuid() != 0:
             programs.missing("cron needs root")
-        cron, user = programs.debian("cron"), pwd.getpwnam("daemon")
+        cron = programs.debian("cron")
+        user = pwd.getpwnam("daemon")
         self.start()
         self.directory.chmod(0o755)
         self.home = self.directory / "home"

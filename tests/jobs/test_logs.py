@@ -63,7 +63,8 @@ class LogTest(AgentCase):
     def test_the_run_log_has_each_run_once_across_a_crash_and_a_rotation(self):
         self.start("--run-log", "runs.jsonl")
         self.put("job", retry={"max_attempts": 1})
-        file, trace = self.directory / "runs.jsonl", "4bf92f3577b34da6a3ce929d0e0e4736"
+        file = self.directory / "runs.jsonl"
+        trace = "4bf92f3577b34da6a3ce929d0e0e4736"
 
         def finish(result):
             headers = {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"}

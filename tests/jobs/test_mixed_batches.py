@@ -20,7 +20,8 @@ class MixedBatches(JobCase):
         self.assertEqual(self.submit(2, key="c")["run"], runs[4])
         self.assertEqual([run["run"] for run in self.claim(10)], runs[::2])
 
-        lines, headers = [{"task": task, "payload": 3} for task in ("mail", "ship")], {"idempotency-key": "list"}
+        lines = [{"task": task, "payload": 3} for task in ("mail", "ship")]
+        headers = {"idempotency-key": "list"}
         first = self.mixed(lines, headers)
         self.assertEqual([self.run_of(run)["task"] for run in first], ["mail", "ship"])
         self.assertEqual(self.mixed(lines[::-1], headers), first[::-1])

@@ -99,7 +99,8 @@ class Batches(JobCase):
 
     @pytest.mark.short
     def test_a_repeated_batch_adds_nothing(self):
-        lines, headers = [{"payload": 1, "key": "a"}, {"payload": 2}, {"payload": 2}], {"idempotency-key": "batch"}
+        lines = [{"payload": 1, "key": "a"}, {"payload": 2}, {"payload": 2}]
+        headers = {"idempotency-key": "batch"}
         _, first = self.batch(lines, headers)
         repeated = [{**line, "job": {**line["job"], "repeated": True, "state": "pending"}} for line in first]
         self.assertEqual(self.batch(lines, headers), (200, repeated))

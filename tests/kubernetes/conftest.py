@@ -20,13 +20,16 @@ CONTROLLERS = "statefulset,serviceaccount,endpointslice,disruption,job,garbageco
 
 class Kubernetes:
     def __init__(self, directory, stack):
-        self.directory, self.stack, self.token = directory, stack, unique()
+        self.directory = directory
+        self.stack = stack
+        self.token = unique()
         self.agent_token = unique()
         """Of the user `agent`, who has no rights until a test binds a role."""
         self.port, etcd_port, etcd_peer_port = free_ports(3)
         self.config = directory / "kubeconfig"
 
-        etcd, peer = f"http://{HOST}:{etcd_port}", f"http://{HOST}:{etcd_peer_port}"
+        etcd = f"http://{HOST}:{etcd_port}"
+        peer = f"http://{HOST}:{etcd_peer_port}"
         self.spawn(
             "etcd",
             f"--data-dir={directory}/etcd",

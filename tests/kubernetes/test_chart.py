@@ -15,7 +15,8 @@ class Release:
     """The release `jobs`, in a namespace of its own that admits only restricted pods."""
 
     def __init__(self, kubernetes, enforce="restricted"):
-        self.kubernetes, self.namespace = kubernetes, f"test-{unique()}"
+        self.kubernetes = kubernetes
+        self.namespace = f"test-{unique()}"
         metadata = {"name": self.namespace, "labels": {"pod-security.kubernetes.io/enforce": enforce}}
         kubernetes.call("POST", "/api/v1/namespaces", {"metadata": metadata})
 

@@ -44,7 +44,8 @@ class Month(Case):
                 page = io.BytesIO(response.read()[1:])
             table = read_bytes(page).decode()
             for _ in range(read_number(page)):
-                key, _ = read_bytes(page), read_bytes(page)
+                key = read_bytes(page)
+                _ = read_bytes(page)
                 counts[table] += not (
                     (table == "names" and key[1] in AUDIT_SUBSPACES) or (table == "run_index" and key[1] == 1)
                 )

@@ -74,7 +74,8 @@ def test_macos() -> None:
 
 
 def install_arm64(directory: Path) -> None:
-    host, target = directory / "host", directory / "target"
+    host = directory / "host"
+    target = directory / "target"
     directory.mkdir()
     unpack_debian(host, "g++-aarch64-linux-gnu", "rustc-web", "qemu-user-static")
     unpack_debian(target, "libstd-rust-web-dev", "libssl-dev", "libstdc++6", architecture="arm64")
@@ -88,7 +89,8 @@ def install_arm64(directory: Path) -> None:
         for library in target.glob(f"usr/lib/aarch64-linux-gnu/{pattern}"):
             (directory / "openssl/lib" / library.name).symlink_to(library)
 
-    tools, gnu = directory / "bin", f"{host}/usr/bin/aarch64-linux-gnu"
+    tools = directory / "bin"
+    gnu = f"{host}/usr/bin/aarch64-linux-gnu"
     unpacked = ["env", f"LD_LIBRARY_PATH={host}/usr/lib/x86_64-linux-gnu"]
     write_launcher(tools / "rustc", *unpacked, host / "usr/bin/rustc", f"--sysroot={host}/usr")
     write_launcher(tools / "gcc", *unpacked, f"{gnu}-gcc", f"--sysroot={host}")
@@ -101,7 +103,8 @@ def install_arm64(directory: Path) -> None:
 
 
 def arm64_variables(directory: Path) -> dict[str, str | Path]:
-    tools, wrapper = directory / "bin", BUILDS / "arm64-c++"
+    tools = directory / "bin"
+    wrapper = BUILDS / "arm64-c++"
     # The script that speeds up RocksDB's build calls the `c++` in PATH.
     with_tools = f'PATH={shlex.quote(str(tools))}:$PATH CXX= exec "$0" "$@"'
     write_launcher(wrapper, "sh", "-c", with_tools, ROOT / "scripts/c++-precompiled")

@@ -72,7 +72,8 @@ def document(url: str) -> Json:
 def generated(document: Json, tmp_path_factory: pytest.TempPathFactory) -> Iterator[subprocess.CompletedProcess[str]]:
     """Generates the client and makes it importable. Yields the generator's result."""
     directory = tmp_path_factory.mktemp("client")
-    source, config = directory / "openapi.json", directory / "config.json"
+    source = directory / "openapi.json"
+    config = directory / "config.json"
     source.write_text(json.dumps(document))
     config.write_text(json.dumps(GENERATOR_CONFIG))
     command = [sys.executable, "-m", "openapi_python_client", "generate", "--meta=none", "--fail-on-warning"]
@@ -105,7 +106,8 @@ def test_integers_have_a_format_that_fits(document: Json) -> None:
         if "integer" not in (types if isinstance(types, list) else [types]):
             continue
         bits = INTEGER_BITS.get(schema.get("format"))
-        minimum, maximum = schema.get("minimum"), schema.get("maximum")
+        minimum = schema.get("minimum")
+        maximum = schema.get("maximum")
         # A lower bound of zero or more with no upper bound is an unsigned type, which int32 cannot hold.
         unsigned = minimum is not None and minimum >= 0 and maximum is None
         if (

@@ -16,7 +16,8 @@ AWKWARD = '"}, "admin": true, "x": {"\\ \n\t<!channel> & {{ secrets.key }} {{ al
 
 class Refusals(AlertCase):
     def test_retry_after_is_obeyed(self):
-        self.sink.status, self.sink.reply_headers = 429, {"Retry-After": "3"}
+        self.sink.status = 429
+        self.sink.reply_headers = {"Retry-After": "3"}
         self.rule()
         self.execute(FAIL)
         self.error("429")
@@ -148,7 +149,8 @@ class Templates(AlertCase):
 
     def test_a_value_stays_text(self):
         self.call("PUT", "secrets/key", {"value": "hush"})
-        slack, body = self.new_receiver(), {"text": "<b>{{ output }}</b>"}
+        slack = self.new_receiver()
+        body = {"text": "<b>{{ output }}</b>"}
         self.rule(notify={"url": self.sink.url, "body": body})
         self.rule(name="slack", notify={"url": slack.url, "format": "slack", "body": body})
         self.execute(FAIL | {"stack": AWKWARD})
@@ -227,7 +229,8 @@ class Receivers(AlertCase):
         self.assertEqual(self.sink.requests, [])
 
     def test_each_member_of_an_alertmanager_is_told_and_one_is_enough(self):
-        other, down = self.new_receiver(), f"http://{HOST}:{free_ports(1)[0]}"
+        other = self.new_receiver()
+        down = f"http://{HOST}:{free_ports(1)[0]}"
         self.rule(notify={"url": down, "format": "alertmanager", "other_urls": [self.sink.url, other.url]})
         self.execute(FAIL)
         self.rule_with(firing=1, unsent=None, error=None)

@@ -31,7 +31,11 @@ class Mailbox:
     """A handler of aiosmtpd. It refuses the recipients in `unknown`, and answers a mail with `reply`."""
 
     def __init__(self, url):
-        self.url, self.reply, self.unknown, self.envelopes, self.logins = url, "250 OK", [], [], []
+        self.url = url
+        self.reply = "250 OK"
+        self.unknown = []
+        self.envelopes = []
+        self.logins = []
         self.refused_ids = []
         self.greylisted = []
         self.greetings = []
@@ -129,7 +133,8 @@ class Mail(AlertCase):
         self.mail_rule(mailbox.url)
         self.call("PUT", "secrets/db", {"value": "hush-database"})
         run = self.fail_command('echo "login with $DB"; exit 3', env={"DB": "{{ secrets.db }}"})
-        [mail], [envelope] = mailbox.mails(1), mailbox.envelopes
+        [mail] = mailbox.mails(1)
+        [envelope] = mailbox.envelopes
         self.assertEqual((envelope.mail_from, envelope.rcpt_tos), (ADDRESSES["from"], ADDRESSES["to"]))
         self.assertEqual((mail["from"], mail["to"]), (ADDRESSES["from"], ", ".join(ADDRESSES["to"])))
         self.assertEqual(mail["subject"], f"[FIRING] {self.namespace}/a, task t")
@@ -160,7 +165,8 @@ class Mail(AlertCase):
         error = "größe\r\nBcc: other@example.com\r\n\r\n.\r\nQUIT"
         self.execute(FAIL | {"error": error, "stack": "\n".join(lines)})
         self.rule_with(firing=1, unsent=None, error=None)
-        [mail], [envelope] = mailbox.mails(1), mailbox.envelopes
+        [mail] = mailbox.mails(1)
+        [envelope] = mailbox.envelopes
         self.assertEqual((envelope.rcpt_tos, mail["bcc"]), (ADDRESSES["to"], None))
         self.assertEqual(mail["subject"], f"[FIRING] {self.namespace}/a, task t")
         self.assertRegex(text(mail), r"größe\s+Bcc: other@example.com\s+\.\s+QUIT")

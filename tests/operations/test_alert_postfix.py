@@ -47,7 +47,9 @@ cleanup unix n - n - 0 cleanup
 rewrite unix - - n - - trivial-rewrite
 postlog unix-dgram n - n - 1 postlogd
 """
-DEV, OPS, GONE = "dev@example.test", "ops@example.test", "gone@example.test"
+DEV = "dev@example.test"
+OPS = "ops@example.test"
+GONE = "gone@example.test"
 
 
 @pytest.mark.long

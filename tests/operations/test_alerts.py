@@ -50,7 +50,8 @@ class Conditions(AlertCase):
 
     def test_not_finished_within(self):
         self.rule({"not_finished_within": "200ms"}, match={"task": "t"})
-        run, leases = self.trigger("t"), self.lease()
+        run = self.trigger("t")
+        leases = self.lease()
         self.assert_fires(f"^run {run} .* has not finished within 200ms$")
         self.end(leases, succeed())
         self.assert_resolves()
@@ -139,7 +140,8 @@ class Evidence(AlertCase):
         self.batch("tasks/backlog/trigger", [{}] * 2100)
         self.path = own
         self.put("t", overlap="allow")
-        run, hung = self.trigger("t"), self.lease()
+        run = self.trigger("t")
+        hung = self.lease()
         self.batch("tasks/t/trigger", [{}] * 25)
         self.complete(self.take(*["t"] * 25))
         self.rule({"not_finished_within": "200ms"})
@@ -423,7 +425,8 @@ class Notifications(AlertCase):
 
     @pytest.mark.requires("prometheus-alertmanager")
     def test_alertmanager_lists_the_alert_while_it_fires(self):
-        config, [port] = self.directory / "alertmanager.yml", free_ports(1)
+        config = self.directory / "alertmanager.yml"
+        [port] = free_ports(1)
         config.write_text("route: {receiver: none}\nreceivers: [{name: none}]\n")
         flags = [f"--config.file={config}", f"--web.listen-address={HOST}:{port}", "--cluster.listen-address="]
         command = ["prometheus-alertmanager", *flags, f"--storage.path={self.directory / 'alertmanager'}"]
@@ -444,7 +447,8 @@ class Notifications(AlertCase):
 
     def test_secrets_are_sent_but_never_shown(self):
         self.sink.status = 403
-        url, headers = self.sink.url + "/{{ secrets.key }}?k={{ secrets.key }}", {"Authorization": {"secret": "key"}}
+        url = self.sink.url + "/{{ secrets.key }}?k={{ secrets.key }}"
+        headers = {"Authorization": {"secret": "key"}}
         self.rule(notify={"url": url, "headers": headers})
         self.execute(FAIL)
         self.error("key")

@@ -28,7 +28,8 @@ class Directory(BackupCase):
 
     def test_a_backup_has_the_digest_of_the_cluster_at_its_index(self):
         def at_one_index():
-            backup, digest = self.backup("--keep", "1"), self.node.get("/v1/cluster/digest")
+            backup = self.backup("--keep", "1")
+            digest = self.node.get("/v1/cluster/digest")
             return backup["index"] == digest["index"] and (backup, digest)
 
         backup, digest = wait_for("a backup without a later write", at_one_index)
@@ -59,7 +60,8 @@ class Directory(BackupCase):
         self.assertEqual(self.node.get(f"{DEFAULT}/tasks/large-69")["payload"], "x" * 250_000)
 
     def test_a_full_disk_or_a_kill_leaves_the_previous_backup(self):
-        previous, before = self.backup(), files(self.location)
+        previous = self.backup()
+        before = files(self.location)
         self.put("second")
 
         def back_up_with_small_files(on_limit):
@@ -94,7 +96,8 @@ class Directory(BackupCase):
     def test_backups_need_the_cluster_permission(self):
         self.node.call("PUT", "/v1/roles/author", {"rights": ["read", "write", "run"]})
         token = self.node.call("POST", "/v1/tokens", {"name": "author", "grants": [{"role": "author"}]})["secret"]
-        path, task = f"{DEFAULT}/tasks/backup", {"target": {"backup": {"to": self.location}}}
+        path = f"{DEFAULT}/tasks/backup"
+        task = {"target": {"backup": {"to": self.location}}}
         self.assertEqual(self.send_as(token, "POST", "/v1/cluster/dumps")[0], 403)
         self.assertEqual(self.send_as(token, "PUT", path, task)[0], 403)
         self.assertEqual(self.send_as(token, "PUT", path, {"target": QUEUE})[0], 201)

@@ -130,7 +130,8 @@ class Handover(Case):
         assert "T must be in the future" in self.steps(2).stderr
 
     def test_a_task_that_could_lose_an_occurrence_is_refused_or_left_alone(self):
-        self.namespace, self.instant = "default", datetime.now(UTC) + timedelta(days=1)
+        self.namespace = "default"
+        self.instant = datetime.now(UTC) + timedelta(days=1)
         self.old.call("PUT", f"{DEFAULT}/calendars/workdays", {"weekdays": ["mon-fri"]})
         monthly = {"cron": "0 9 25 * *"}
         for name, fields in [

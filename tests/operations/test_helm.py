@@ -19,7 +19,8 @@ def test_every_extension_point_reaches_a_valid_object(tmp_path: Path):
     assert output("kubernetes-validate", "--strict", tmp_path / "all.yaml").count("passed") == 6
 
     objects = render(EVERYTHING)
-    metadata, spec = objects["StatefulSet/jobs"]["spec"]["template"]["metadata"], pod(objects)
+    metadata = objects["StatefulSet/jobs"]["spec"]["template"]["metadata"]
+    spec = pod(objects)
     assert metadata["labels"] == LABELS | {"team": "ops"}
     assert metadata["annotations"]["team"] == "ops"
     assert objects["ServiceAccount/jobs"]["metadata"]["annotations"] == EVERYTHING["serviceAccount"]["annotations"]
@@ -30,7 +31,8 @@ def test_every_extension_point_reaches_a_valid_object(tmp_path: Path):
     assert spec["topologySpreadConstraints"] == [constraint | {"labelSelector": {"matchLabels": LABELS}}]
     assert spec["volumes"][-1:] == EVERYTHING["extraVolumes"]
 
-    (download, restore), (node, proxy) = spec["initContainers"], spec["containers"]
+    (download, restore) = spec["initContainers"]
+    (node, proxy) = spec["containers"]
     assert ([download], [proxy]) == (EVERYTHING["initContainers"], EVERYTHING["extraContainers"])
     assert restore["args"][1:] == ["s3://backups/prod", "--catch-up=skip"]
     for key in ("image", "imagePullPolicy", "env", "envFrom", "volumeMounts", "securityContext"):

@@ -17,7 +17,10 @@ from support.harness import BINARY, DEADLINE_SECONDS, HOST, Node, environment, f
 
 class Pod:
     def __init__(self, directory, ordinal, ports, path):
-        self.name, self.root, self.ports, self.path = f"jobs-{ordinal}", directory / f"pod{ordinal}", ports, path
+        self.name = f"jobs-{ordinal}"
+        self.root = directory / f"pod{ordinal}"
+        self.ports = ports
+        self.path = path
         self.volume = self.root / "var/lib/campanile"
         self.volume.mkdir(parents=True)
         self.log = self.root / "restore.log"
@@ -34,7 +37,8 @@ class Pod:
         config.mkdir(parents=True, exist_ok=True)
         for name, text in objects["ConfigMap/jobs"]["data"].items():
             (config / name).write_text(self.moved(text))
-        (container,), (node,) = pod(objects)["initContainers"], pod(objects)["containers"]
+        (container,) = pod(objects)["initContainers"]
+        (node,) = pod(objects)["containers"]
         self.node = Node(self.root, [*map(self.moved, node["args"][1:])], self.ports, "", self.root / "node.log")
         with self.log.open("w") as log:
             self.init = subprocess.Popen(
@@ -82,7 +86,8 @@ class Restore(BackupCase):
         super().setUp()
         self.start()
         self.put("kept")
-        path, ports = path_with_binary(self.directory), free_ports(6)
+        path = path_with_binary(self.directory)
+        ports = free_ports(6)
         self.pods = [Pod(self.directory, n, ports[2 * n : 2 * n + 2], path) for n in range(3)]
         for one in self.pods:
             self.addCleanup(one.delete)
@@ -133,7 +138,8 @@ class Restore(BackupCase):
     @pytest.mark.long
     def test_a_lost_volume_is_never_restored_and_its_node_can_be_replaced(self):
         self.backup()
-        objects, (*survivors, lost) = self.chart(), self.pods
+        objects = self.chart()
+        (*survivors, lost) = self.pods
         self.create(objects, self.pods)
         self.run_cluster(self.pods)
         lost.lose_volume()
@@ -162,8 +168,10 @@ class Restore(BackupCase):
     @pytest.mark.long
     def test_a_node_with_tls_is_recognised_as_running(self):
         self.backup()
-        objects, (first, lost) = self.chart(replicas=2, values={"keysSecret": "keys"}), self.pods[:2]
-        keys, listen = self.directory / "keys", f"1={HOST}:{first.ports[0]},2={HOST}:{lost.ports[0]}"
+        objects = self.chart(replicas=2, values={"keysSecret": "keys"})
+        (first, lost) = self.pods[:2]
+        keys = self.directory / "keys"
+        listen = f"1={HOST}:{first.ports[0]},2={HOST}:{lost.ports[0]}"
         output(BINARY, "init", keys, "--cluster", self.cluster, "--listen", listen)
         for n, one in enumerate([first, lost], 1):
             secret = shutil.copytree(keys / f"node-{n}", one.root / "etc/campanile/keys")
@@ -178,7 +186,8 @@ class Restore(BackupCase):
     @pytest.mark.long
     def test_no_node_starts_until_a_failed_restore_has_succeeded(self):
         self.backup()
-        objects, (*others, last) = self.chart(), self.pods
+        objects = self.chart()
+        (*others, last) = self.pods
         self.create(objects, others)
         for one in others:
             one.wait_for_log("waiting for node 3")
@@ -204,7 +213,8 @@ class Restore(BackupCase):
     def test_pods_that_find_different_newest_backups_wait_for_one_to_be_named(self):
         self.backup()
         (older,) = self.verified()
-        objects, (first, *others) = self.chart(), self.pods
+        objects = self.chart()
+        (first, *others) = self.pods
         first.create(objects)
         first.wait_for_log("waiting for node 2")
         self.put("later")
@@ -231,7 +241,8 @@ class Restore(BackupCase):
     @pytest.mark.long
     def test_the_nodes_own_id_and_directory_are_used_and_an_interrupted_move_is_finished(self):
         self.backup()
-        objects, first = self.chart(replicas=1, own={0: {"node": 7, "data": "/var/lib/campanile"}}), self.pods[0]
+        objects = self.chart(replicas=1, own={0: {"node": 7, "data": "/var/lib/campanile"}})
+        first = self.pods[0]
         first.create(objects)
         self.assertEqual(first.init.wait(DEADLINE_SECONDS), 0, first.log.read_text())
         staging = first.volume / "staged-restore"

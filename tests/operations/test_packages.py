@@ -272,7 +272,8 @@ class Helm(Containers):
 
     def test_secure(self):
         pods = self.pods(keysSecret="keys")
-        keys, secret = self.directory / "keys", self.directory / "etc/campanile/keys"
+        keys = self.directory / "keys"
+        secret = self.directory / "etc/campanile/keys"
         cluster = ",".join(f"{n + 1}={host}:7801" for n, host in enumerate(self.HOSTS))
         service = "jobs-client.ops.svc.cluster.local"
         listen = ",".join(f"{n}={service}:770{n}" for n in (1, 2, 3))

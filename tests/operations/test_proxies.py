@@ -25,7 +25,8 @@ class ProxyCase(unittest.TestCase):
     def start_cluster(self, is_secure, size=3):
         """Writes keys with `init`. Only a secure cluster uses them, and any other is open."""
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.ports, peers = free_ports(size), free_ports(size)
+        self.ports = free_ports(size)
+        peers = free_ports(size)
         listen, cluster = (",".join(f"{n}={HOST}:{p}" for n, p in enumerate(ps, 1)) for ps in (self.ports, peers))
         arguments = ["init", "keys", "--cluster", cluster, "--listen", listen, "--data", "data"]
         created = run(BINARY, arguments, cwd=self.directory)
@@ -118,7 +119,8 @@ class ForwardProxy(ProxyCase):
     def test_a_typescript_worker_needs_no_direct_connection(self):
         sdk = typescript_sdk()
         self.start_cluster(is_secure=True, size=1)
-        [self.port], [closed_port] = self.ports, free_ports(1)
+        [self.port] = self.ports
+        [closed_port] = free_ports(1)
         proxy = self.enterContext(Proxy(self.port, is_tunnel=True))
 
         [settings] = [block for block in blocks(GUIDE) if "NODE_USE_ENV_PROXY" in block]

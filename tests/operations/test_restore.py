@@ -27,7 +27,8 @@ class Restore(BackupCase):
     @contextmanager
     def load(self):
         """Creates the tasks `load-0`, `load-1` and so on, one after another. Yields the acknowledged ones."""
-        written, stop = [], threading.Event()
+        written = []
+        stop = threading.Event()
 
         def write():
             for n in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
@@ -58,7 +59,8 @@ class Restore(BackupCase):
             self.put("hook", target, payload=version)
             self.ended("hook", "succeeded")
             tag = received.get_nowait()["webhook-id"].split("_")[1]
-        contents, old_id = self.contents("hook"), self.node.get("/v1/cluster")["cluster_id"]
+        contents = self.contents("hook")
+        old_id = self.node.get("/v1/cluster")["cluster_id"]
         with self.load() as written:
             acknowledged = len(written)
             backup = self.backup()
@@ -119,7 +121,8 @@ class Restore(BackupCase):
             leader = self.node.get("/v1/cluster")["leader"]
         for node in self.nodes:
             node.kill()
-        old, source = self.nodes[1], self.directory / f"data{leader}"
+        old = self.nodes[1]
+        source = self.directory / f"data{leader}"
         before = files(source)
         self.restore(source, count=3)
         self.assertEqual(self.names(), {task["name"] for task in written})

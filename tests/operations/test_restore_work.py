@@ -74,7 +74,8 @@ class WorkCase(BackupCase):
             wait_for("all work", is_done)
         finally:
             self.assertEqual(sorted(name for name, _ in set(self.seen)), sorted(names))
-        seen, self.seen[:] = set(self.seen), []
+        seen = set(self.seen)
+        self.seen[:] = []
         return seen
 
     def expect_distinct(self, work):
@@ -226,7 +227,8 @@ class Ids(WorkCase):
     def test_the_steps_that_a_retry_names_run_under_new_ids(self):
         self.start()
         self.put("flow", workflow({"a": step(target=self.hook("a")), "b": step("a")}))
-        run, seen = self.trigger("flow"), []
+        run = self.trigger("flow")
+        seen = []
         seen += self.drain(["a", "worker b"], result=lambda _: FAIL)
         for start, names in [("failed", ["worker b"]), (["a"], ["a", "worker b"]), ("failed", ["worker b"])]:
             run = self.call("POST", f"runs/{run}/retry", {"from": start})["run"]
@@ -237,7 +239,8 @@ class Ids(WorkCase):
 class Hold(WorkCase):
     def test_a_hold_starts_no_command_webhook_publish_or_claim(self):
         shell = ("--exec-shell", "--exec-concurrency", "1")
-        gate, started = self.directory / "gate", self.directory / "started"
+        gate = self.directory / "gate"
+        started = self.directory / "started"
         self.addCleanup(gate.touch)
         script = f"echo run >> {started}; while [ -d {self.directory} -a ! -e {gate} ]; do sleep 0.05; done"
         self.start(*shell)
@@ -256,7 +259,8 @@ class Hold(WorkCase):
         for run in commands:
             self.node.wait_for_run(DEFAULT, run, "succeeded")
         started.unlink()
-        (in_flight,), self.seen[:] = self.seen, []
+        (in_flight,) = self.seen
+        self.seen[:] = []
 
         self.restore(self.location, serve=(*KEY_ARGUMENTS, *shell), resume=False)
         broker = self.enterContext(socket.create_server((HOST, 0)))

@@ -45,7 +45,8 @@ class Aws(Receiver):
         return self.refuse(request) or (self.bucket if is_signed else self.keys)(request)
 
     def bucket(self, request):
-        objects, key = self.objects, request.path.removeprefix("/backups").removeprefix("/")
+        objects = self.objects
+        key = request.path.removeprefix("/backups").removeprefix("/")
         if request.method == "PUT":
             if request.headers["content-md5"] != base64.b64encode(hashlib.md5(request.body).digest()).decode():
                 return error(400, "InvalidRequest", "Content-MD5 is required")
@@ -210,7 +211,8 @@ class Keys(AwsCase):
         self.ended("backup", "succeeded")
         self.assertEqual(set(self.used()), {("key-1", "session")})
         self.write("token", "second")
-        self.aws.expiration, self.aws.signed = "2000-01-01T00:00:00Z", []
+        self.aws.expiration = "2000-01-01T00:00:00Z"
+        self.aws.signed = []
         self.ended("backup", "succeeded")
         self.assertIn(b"WebIdentityToken=second", self.aws.unsigned[-1].body)
         self.assertEqual(len(set(self.used())), len(self.used()))

@@ -38,7 +38,8 @@ def spans_of(body):
 
 
 def new_caller(flags="01"):
-    trace, span = unique() + unique(), unique()
+    trace = unique() + unique()
+    span = unique()
     traceparent = f"00-{trace}-{span}-{flags}"
     headers = {"traceparent": traceparent, "tracestate": "shop=1"}
     return SimpleNamespace(trace=trace, id=span, traceparent=traceparent, headers=headers)
@@ -104,7 +105,9 @@ class Traces(Case):
     def test_a_submitted_workflow_is_one_trace_across_nodes(self):
         self.start_tracing("--exec-shell", count=3)
         self.node = min(self.nodes, key=lambda node: node.metric("campanile_conducting"))
-        caller, (target, received), seen = new_caller(), self.receiver(), self.directory / "traceparent"
+        caller = new_caller()
+        (target, received) = self.receiver()
+        seen = self.directory / "traceparent"
         steps = {
             "work": step(retry={"max_attempts": 2, "initial": "10ms"}),
             "hook": step("work", target={"http": target}),
@@ -113,7 +116,8 @@ class Traces(Case):
         task = {"name": "billing", "target": workflow(steps), "schedules": [{"delay": "100ms"}]}
         self.node.call("POST", f"{DEFAULT}/tasks", task, caller.headers)
         leases = [self.work(result="fail", error="boom"), self.work()]
-        run, _ = self.span("run billing"), self.span("POST /v1/namespaces/{ns}/tasks")
+        run = self.span("run billing")
+        _ = self.span("POST /v1/namespaces/{ns}/tasks")
         for node in self.nodes:
             node.stop()
 
@@ -206,7 +210,8 @@ class Traces(Case):
     @pytest.mark.long
     def test_the_trace_of_an_unsampled_caller_is_not_exported(self):
         self.start_tracing()
-        unsampled, sampled = new_caller("00"), new_caller()
+        unsampled = new_caller("00")
+        sampled = new_caller()
         self.assertEqual(self.deliver(unsampled.headers)["traceparent"], unsampled.traceparent)
         self.deliver(sampled.headers)
         self.span("run hook", sampled.trace)

@@ -34,7 +34,8 @@ def call(node, count):
     """Calls the plug-in `count` times, and returns the seconds until the last run has succeeded."""
     event = {"specversion": "1.0", "type": "bench.call", "source": "/bench", "data": {"text": "to be or not to be"}}
     done = succeeded(node)
-    goal, started = done + count, time.monotonic()
+    goal = done + count
+    started = time.monotonic()
     for sent in range(0, count, BATCH):
         events = [{**event, "id": unique()} for _ in range(min(BATCH, count - sent))]
         node.call("POST", f"{DEFAULT}/cloudevents", events, {"content-type": "application/cloudevents-batch+json"})

@@ -160,7 +160,8 @@ class Permissions(PluginCase):
         return result.stderr if result.returncode else ""
 
     def test_installing_and_deleting_need_their_own_permission(self):
-        manifest, installer = self.manifest("p", module(text="fine")), self.holder("plugins")
+        manifest = self.manifest("p", module(text="fine"))
+        installer = self.holder("plugins")
         others = [self.caller("operator")[1], self.holder("read", "write", "run", "exec", "operate")]
         for token in others:
             self.assertRegex(self.lacks(token, "install", manifest), "permission.*plugins|plugins.*permission")
@@ -176,7 +177,8 @@ class Permissions(PluginCase):
         self.assertEqual((status, self.output("t")), (201, "v1"))
 
     def test_changing_hooks_also_needs_write(self):
-        installer, writer = self.holder("plugins"), self.holder("plugins", "write")
+        installer = self.holder("plugins")
+        writer = self.holder("plugins", "write")
         first, second = (self.manifest("p", module(), version, hooks=["a.b"]) for version in ("v1", "v2"))
         self.assertIn("write", self.lacks(installer, "install", first))
         self.refused(404, "plugin_not_found", "GET", "plugins/p")

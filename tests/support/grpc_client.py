@@ -54,7 +54,9 @@ class Client:
     """Calls methods by names such as `Tasks.Put`, with a token and in a namespace."""
 
     def __init__(self, channel, token, namespace):
-        self.channel, self.token, self.namespace = channel, token, namespace
+        self.channel = channel
+        self.token = token
+        self.namespace = namespace
 
     def start(self, name, request, metadata=(), **options):
         """Starts a call. Returns a future, or the iterator of a stream."""
@@ -93,7 +95,8 @@ class Stream:
     """One call of `Progress.Watch`."""
 
     def __init__(self, client):
-        self.client, self.requests = client, queue.Queue()
+        self.client = client
+        self.requests = queue.Queue()
         self.responses = client.start("Progress.Watch", iter(self.requests.get, None))
 
     def send(self, id, **fields):

@@ -30,7 +30,9 @@ class Postgres:
         self.programs = require("postgres").resolve().parent
         [self.port] = free_ports(1)
         self.directory = Path(tempfile.mkdtemp())
-        self.process, self.prefix, self.user = None, [], None
+        self.process = None
+        self.prefix = []
+        self.user = None
         # PostgreSQL refuses to run as root. Another user cannot read root's cache, but a user namespace can.
         if os.getuid() == 0 and self.programs.is_relative_to(CACHE):
             self.prefix = ["unshare", "--map-user=nobody"]

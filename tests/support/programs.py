@@ -101,7 +101,8 @@ def write_launcher(path: Path, *command: str | Path) -> None:
 def unpack_alertmanager(directory: Path) -> None:
     """Debian's build has no flag for the path of its templates, so this copy gets a relative path of equal length."""
     unpack_debian(directory, "prometheus-alertmanager")
-    program, templates = directory / "usr/bin/prometheus-alertmanager", b"share/prometheus/alertmanager"
+    program = directory / "usr/bin/prometheus-alertmanager"
+    templates = b"share/prometheus/alertmanager"
     program.write_bytes(program.read_bytes().replace(b"/usr/" + templates, b".////" + templates))
     write_launcher(directory / "bin" / program.name, "env", f"--chdir={directory}/usr", program)
 
@@ -125,7 +126,8 @@ def unpack_haproxy(directory: Path) -> None:
 
 def fetch_kafka(directory: Path) -> None:
     """Provides `kafka-java`: Java with the classes of Apache Kafka's broker, and with settings for a quick start."""
-    java, maven = require("java"), require("mvn")
+    java = require("java")
+    maven = require("mvn")
     name = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
     with tempfile.TemporaryDirectory() as scratch:
         Path(scratch, "pom.xml").write_text(
@@ -140,7 +142,8 @@ def fetch_kafka(directory: Path) -> None:
 
 def wasi_clang() -> Path:
     """Provides `wasi-clang`: the system's clang, with the linker and the libraries for WASI."""
-    version, resources = call("clang", "-dumpversion").split(".")[0], Path(call("clang", "-print-resource-dir"))
+    version = call("clang", "-dumpversion").split(".")[0]
+    resources = Path(call("clang", "-print-resource-dir"))
 
     def fill(directory: Path) -> None:
         command: list[str | Path] = [require("clang")]

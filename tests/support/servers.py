@@ -33,7 +33,8 @@ from paho.mqtt.properties import Properties
 from support.harness import DEADLINE_SECONDS, HOST, environment, expect, free_ports, unique, wait_for
 from support.programs import require
 
-USER, PASSWORD = "tester", f"password-{unique()}"
+USER = "tester"
+PASSWORD = f"password-{unique()}"
 KAFKA_IDS = itertools.count(1)
 
 
@@ -90,7 +91,8 @@ class Server:
 
     def spawn(self, port, name, *arguments, **variables):
         """Starts a program, and waits until it listens on `port`."""
-        log, variables = self.directory / "log", environment() | variables
+        log = self.directory / "log"
+        variables = environment() | variables
         with log.open("ab") as output:
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
             process = subprocess.Popen([name, *arguments], cwd=self.directory, env=variables, **streams)
@@ -124,7 +126,8 @@ class Server:
 class Nats(Server):
     """A topic is a subject with a stream of its own. With `token`, `PASSWORD` is a token and clients need no key."""
 
-    kind, attribute_prefix = "nats", "ce-"
+    kind = "nats"
+    attribute_prefix = "ce-"
 
     def __init__(self, *config, token=False):
         super().__init__(*config)
@@ -182,7 +185,8 @@ def from_headers(body, pairs, id_name):
 class RabbitMq(Server):
     """A topic is a quorum queue."""
 
-    kind, attribute_prefix = "amqp", "cloudEvents_"
+    kind = "amqp"
+    attribute_prefix = "cloudEvents_"
 
     def start(self):
         epmd_port, distribution_port = self.other_ports
@@ -260,7 +264,8 @@ class RabbitMq(Server):
 class Mosquitto(Server):
     """MQTT has no topics to create. A topic is a kept session that collects its messages for `consume`."""
 
-    kind, attribute_prefix = "mqtt", ""
+    kind = "mqtt"
+    attribute_prefix = ""
 
     def start(self):
         users = self.directory / "users"
@@ -283,7 +288,8 @@ class Mosquitto(Server):
     @contextmanager
     def session(self, name="", keep=False):
         """Yields a client, and a list that gets its messages and the confirmations of its subscriptions."""
-        client, received = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, protocol=mqtt.MQTTv5), []
+        client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, protocol=mqtt.MQTTv5)
+        received = []
         client.username_pw_set(USER, PASSWORD)
         client.on_message = lambda _client, _data, message: received.append(message)
         client.on_subscribe = lambda _client, _data, _id, codes, _properties: received.append(codes)
@@ -334,11 +340,14 @@ class Kafka(Server):
     With `joins`, it is a further broker of that server's cluster.
     """
 
-    kind, attribute_prefix, partitions = "kafka", "ce_", 3
+    kind = "kafka"
+    attribute_prefix = "ce_"
+    partitions = 3
 
     def __init__(self, joins=None):
         super().__init__()
-        self.controller, self.id = joins or self, next(KAFKA_IDS)
+        self.controller = joins or self
+        self.id = next(KAFKA_IDS)
         self.use(f"{HOST}:{self.other_ports[0]}")
 
     def use(self, hosts):
@@ -442,7 +451,8 @@ class Kafka(Server):
 
     def publish(self, topic, messages):
         settings = {"enable.idempotence": True, "queue.buffering.max.messages": 0}
-        producer, errors = confluent_kafka.Producer(self.settings | settings), []
+        producer = confluent_kafka.Producer(self.settings | settings)
+        errors = []
         for n, one in enumerate(messages):
             place = {"partition": n % self.partitions, "headers": one.headers_with("message-id", "content-type")}
             producer.produce(topic, one.body, on_delivery=lambda error, _: errors.append(error), **place | one.native)
@@ -481,7 +491,8 @@ class KafkaMock(Kafka):
         for name in ("conf_new", "new", "mock_cluster_new"):
             getattr(library, f"rd_kafka_{name}").restype = ctypes.c_void_p
         library.rd_kafka_mock_cluster_bootstraps.restype = ctypes.c_char_p
-        settings, error = ctypes.c_void_p(library.rd_kafka_conf_new()), ctypes.create_string_buffer(512)
+        settings = ctypes.c_void_p(library.rd_kafka_conf_new())
+        error = ctypes.create_string_buffer(512)
         library.rd_kafka_conf_set(settings, b"log_level", b"0", error, len(error))
         owner = ctypes.c_void_p(library.rd_kafka_new(0, settings, error, len(error)))
         self.cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(owner, len(self.BROKERS)))

@@ -115,7 +115,8 @@ class WorkflowCase(SharedCase):
 
     def work(self, run, state, result=None):
         """Works until a run ends in this state. Returns the labels in order, and keeps the leases in `self.done`."""
-        self.done, deadline = [], time.monotonic() + DEADLINE_SECONDS
+        self.done = []
+        deadline = time.monotonic() + DEADLINE_SECONDS
         while self.get(f"runs/{run}")["state"] not in ENDED:
             if time.monotonic() > deadline:
                 self.fail(f"the run did not end: {self.get(f'runs/{run}/why')}")

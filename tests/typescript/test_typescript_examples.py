@@ -17,7 +17,8 @@ SHOP = ROOT / "examples/shop/typescript"
 
 def compiled(example: Path, tmp_path: Path) -> Path:
     """A compiled copy, with links to its packages: `npm install` would rebuild the SDK while other tests use it."""
-    sdk, copy = typescript_sdk(), tmp_path / "example"
+    sdk = typescript_sdk()
+    copy = tmp_path / "example"
     shutil.copytree(example, copy, ignore=shutil.ignore_patterns("node_modules", "dist", "data"))
     (copy / "node_modules").mkdir()
     (copy / "node_modules/campanile").symlink_to(sdk)

@@ -80,9 +80,11 @@ class History(Case):
         self.start()
         for payload in (1, 2):
             self.put("a", schedules=[{"cron": "0 0 1 1 *"}], payload=payload)
-        calendar, days = f"{DEFAULT}/calendars/work", {"weekdays": ["mon-fri"]}
+        calendar = f"{DEFAULT}/calendars/work"
+        days = {"weekdays": ["mon-fri"]}
         self.node.call("PUT", calendar, days)
-        viewer, submitter = self.token_of("viewer"), self.token_of("submitter")
+        viewer = self.token_of("viewer")
+        submitter = self.token_of("submitter")
         past = {"from": "2020-01-01T00:00:00Z", "to": "2020-06-01T00:00:00Z"}
         for path in (f"{self.TASK}/versions/1", f"{self.TASK}/backfills", calendar, f"{DEFAULT}/runs"):
             self.assertEqual(self.send_as(viewer, "GET", path)[0], 200, path)

@@ -21,7 +21,8 @@ class Approvals(WorkflowCase):
         self.put("w", workflow({"a": step(**SIGNAL), "later": step("a", **SIGNAL), "call": step(task="child")}))
         runs = [self.trigger(payload=number) for number in range(3)]
         children = [self.step_in(run, "call", "running")["run"] for run in runs]
-        own, inner = [(run, "a") for run in runs], [(run, "inner") for run in children]
+        own = [(run, "a") for run in runs]
+        inner = [(run, "inner") for run in children]
         self.assertEqual(self.waiting("limit=1"), [one for pair in zip(own, inner, strict=True) for one in pair])
         self.assertEqual(self.waiting("limit=2&task=child"), inner)
         self.assertEqual(self.waiting("task=w"), self.waiting())

@@ -248,7 +248,9 @@ class Lists(FindCase):
         self.put("job", retry=ONCE, schedules=YEARLY)
 
     def test_the_ledger_pages_newest_first(self):
-        runs, found, token = [self.node.trigger(DEFAULT, "job") for _ in range(5)], [], ""
+        runs = [self.node.trigger(DEFAULT, "job") for _ in range(5)]
+        found = []
+        token = ""
         while token is not None:
             page = self.node.get(f"{DEFAULT}/tasks/job/ledger?newest_first=true&limit=2{token}")
             found += [entry["run"] for entry in page["items"]]

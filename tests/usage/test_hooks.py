@@ -24,7 +24,9 @@ KEY = base64.b64encode(b"a key of thirty-two bytes, or so").decode()
 SECRET = f"whsec_{KEY}"
 OTHER_SECRET = f"whsec_{base64.b64encode(b'another key').decode()}"
 PAYLOAD_BYTES = 512 << 10
-NEW, DUPLICATE, UNSIGNED = (202, False), (202, True), (401, "invalid_signature")
+NEW = (202, False)
+DUPLICATE = (202, True)
+UNSIGNED = (401, "invalid_signature")
 
 
 def seconds_ago(age):
@@ -336,7 +338,8 @@ class Hmac(HookCase):
             return self.deliver("{}", {"x-signature": mac(f"{signed_at or at}.{{}}").hex(), "x-time": at})
 
         self.hook("hmac", hmac={"header": "x-signature", "timestamp_header": "x-time"})
-        now, old = seconds_ago(0), seconds_ago(600)
+        now = seconds_ago(0)
+        old = seconds_ago(600)
         for at in (now, now * 1000, datetime.fromtimestamp(now, UTC).isoformat()):
             self.assertEqual(answer(at), NEW, at)
         self.assertEqual([answer(old), answer(old * 1000), answer(now, old), answer("soon")], [UNSIGNED] * 4)

@@ -185,7 +185,8 @@ class ImportAgain(AgentCase):
         self.assertIn(f"name: cd-{old[-8:]}", self.load(digest, "-o", "-"))
 
     def test_a_task_of_release_0_4_is_kept_and_offered_the_new_settings(self):
-        name, command = "cd-4fea5dd0", "cd /app && ./report.sh"
+        name = "cd-4fea5dd0"
+        command = "cd /app && ./report.sh"
         self.put(name, schedules=[{"cron": RARELY}], labels={"crontab": "jobs"})
         (self.directory / "q.json").write_text(json.dumps({"programs": {name: {"argv": [command], "shell": True}}}))
         before = self.tasks()

@@ -149,7 +149,8 @@ class CronGuide(Case):
         crontab, _, shown = blocks(PAGE, "text")
         (self.directory / "web-1/spool").write_text(crontab.replace("/srv/exports", "missing"))
         self.variables |= {"SWITCH": "2099-01-01T00:00:30Z", "SMTP_PASSWORD": "unused"}
-        mailbox, (port,) = Mailbox(), free_ports(1)
+        mailbox = Mailbox()
+        (port,) = free_ports(1)
         server = Controller(mailbox, hostname=HOST, port=port, ready_timeout=DEADLINE_SECONDS)
         server.start()
         self.addCleanup(server.stop)

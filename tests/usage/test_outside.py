@@ -104,7 +104,8 @@ class Files(Case):
 
     @pytest.mark.requires("openssl")
     def test_a_listed_self_signed_certificate_is_trusted(self):
-        cert, key = self.directory / "cert.pem", self.directory / "key.pem"
+        cert = self.directory / "cert.pem"
+        key = self.directory / "key.pem"
         request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1", "-subj", "/CN=receiver"]
         subprocess.run([*request, "-keyout", key, "-out", cert], capture_output=True, check=True)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -148,7 +149,8 @@ class Files(Case):
         self.assertEqual(int(gauges["expiry"]) - int(gauges["renewal"]), 86400 // 5)
 
     def test_init_on_one_machine_with_host_names(self):
-        ports, keys = free_ports(4), self.directory / "keys"
+        ports = free_ports(4)
+        keys = self.directory / "keys"
         peers, apis = (f"1=localhost:{ports[n]},2=localhost:{ports[n + 1]}" for n in (0, 2))
         run(BINARY, ["init", str(keys), "--cluster", peers, "--listen", apis, "--data", str(self.directory / "data")])
         for node in ("node-1", "node-2"):

@@ -101,7 +101,8 @@ class Tasks(BooksCase):
     def test_a_settled_undo_frees_its_dedup_key(self):
         self.put("charge", **self.hook("charge"), dedup={"key": "order", "ttl": "1h"})
         steps = {**self.order(), "charge": step(task="charge", undo=self.hook("refund"))}
-        run, waiting = self.failed(steps, ship=500, refund=504), self.trigger()
+        run = self.failed(steps, ship=500, refund=504)
+        waiting = self.trigger()
         self.call("POST", f"runs/{run}/settle", {"step": "charge", "undo": True, "made": True})
         self.finished(waiting, "succeeded")
         self.expect_effects("charge", "refund", "charge", "ship")

@@ -155,7 +155,8 @@ class WorkflowGraph(WorkflowCase):
     def test_items_stay_within_their_parallel_and_keep_their_order(self):
         each = step(for_each={"items": "payload", "parallel": 3}, given="item * 2")
         run = self.begin({"each": each}, list(range(100)), output="steps.each.output")
-        held, completed = [], 0
+        held = []
+        completed = 0
         while completed < 100:
             while len(held) < min(3, 100 - completed):
                 held += wait_for("an item", lambda: self.claim("1s"))
@@ -164,7 +165,8 @@ class WorkflowGraph(WorkflowCase):
             # The oldest item ends last.
             ending = held[1:] or held
             self.complete(ending, echo)
-            held, completed = held[: -len(ending)], completed + len(ending)
+            held = held[: -len(ending)]
+            completed = completed + len(ending)
         self.assertEqual(self.finished(run, "succeeded")["output"], list(range(0, 200, 2)))
 
     def test_a_failed_item_does_not_stop_the_others(self):
@@ -241,7 +243,8 @@ class WorkflowGraph(WorkflowCase):
 
     def test_overlap_applies_to_whole_runs(self):
         self.put("w", workflow({"a": step(undo={"target": QUEUE}), "wait": step("a", **SIGNAL)}), overlap="buffer_all")
-        first, second = self.trigger(), self.trigger()
+        first = self.trigger()
+        second = self.trigger()
         self.complete(self.take("a"))
         self.assertEqual(self.states(second), {"a": "waiting", "wait": "waiting"})
         self.signal(second, "wait")

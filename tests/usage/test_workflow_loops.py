@@ -14,7 +14,8 @@ POLL = {"until": "output == 'done'", "every": "100ms", "max": 3}
 
 class Loops(EventCase):
     def test_a_step_repeats_until_its_condition_holds(self):
-        run, outputs = self.begin({"poll": step(given="1", repeat=POLL)}), iter(["busy", "busy", "done"])
+        run = self.begin({"poll": step(given="1", repeat=POLL)})
+        outputs = iter(["busy", "busy", "done"])
         self.work(run, "succeeded", lambda _: succeed(next(outputs)))
         self.assertEqual([lease["payload"] for lease in self.done], [1, 1, 1])
         self.assertEqual(len({lease["occurrence"] for lease in self.done}), 3)
@@ -86,7 +87,8 @@ class Limits(EventCase):
         self.put(
             "w", workflow({"a": step(undo={"task": "other"}), "b": step("a"), "each": each, "z": step("b", "each")})
         )
-        runs, done = [self.trigger() for _ in range(2)], []
+        runs = [self.trigger() for _ in range(2)]
+        done = []
         for run in runs:
             done += self.work(run, "failed", failing("z"))
         self.assertCountEqual(done, ["a", "b", "each[0]", "each[1]", "each[2]", "each[3]", "z", "undo a"] * 2)

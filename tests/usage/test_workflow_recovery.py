@@ -178,7 +178,8 @@ class Chains(EventCase):
         self.begin({"charge": step(task="charge", undo=UNDO), "ship": step("charge")})
         self.complete(self.take("charge"))
         self.complete(self.take("ship"), FAIL)
-        undo, second = self.take("undo charge"), self.trigger()
+        undo = self.take("undo charge")
+        second = self.trigger()
         self.assertIn("being undone", self.step_in(second, "charge", "running")["why"])
         self.complete(undo)
         self.assertEqual(self.work(second, "succeeded"), ["charge", "ship"])
@@ -308,7 +309,8 @@ class Approvals(EventCase):
 
     def test_a_replaced_version_needs_the_rights_of_a_rollback(self):
         self.node.call("PUT", "/v1/roles/runner", {"rights": ["read", "run"]})
-        run, (_, runner) = self.begin({"old": step()}), self.caller("runner")
+        run = self.begin({"old": step()})
+        (_, runner) = self.caller("runner")
         self.work(run, "failed", FAIL)
         self.put("w", workflow({"new": step()}))
         self.refused(403, "forbidden", "POST", f"runs/{run}/retry", {"from": ["old"], "payload": 1}, runner)

@@ -200,7 +200,8 @@ class WorkflowTargets(WorkflowCase):
         self.assertIn("target.workflow.steps.a.undo.target.http", problem["field"])
 
     def test_every_step_needs_the_permissions_of_its_target(self):
-        (_, submitter), hook = self.caller("submitter"), self.receiver()[0]
+        (_, submitter) = self.caller("submitter")
+        hook = self.receiver()[0]
         for permission, target in (
             ("exec", shell("true")),
             ("capture", {"http": {**hook, "capture": True}}),

@@ -8,7 +8,8 @@ function directory(table: string): string {
 
 /** Writes a row unless it exists, and returns the value that it has now. */
 export function insertOnce(table: string, key: string | number, value: string): string {
-  const [row, draft] = [`${directory(table)}/${key}`, `data/${crypto.randomUUID()}`];
+  const row = `${directory(table)}/${key}`;
+  const draft = `data/${crypto.randomUUID()}`;
   writeFileSync(draft, value);
   try {
     linkSync(draft, row);

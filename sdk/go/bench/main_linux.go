@@ -156,7 +156,8 @@ func round(l load) (measurement, error) {
 	defer cancel()
 
 	var left atomic.Int64
-	handled, drained := make(chan time.Time, 1), make(chan error, 1)
+	handled := make(chan time.Time, 1)
+	drained := make(chan error, 1)
 	worker := &campanile.Worker{Client: app.client, Queues: []string{"bench"}, Concurrency: l.concurrency}
 	for _, task := range app.tasks {
 		if _, err := app.client.PutTask(ctx, task.Name, campanile.Definition{Queue: "bench"}); err != nil {
@@ -260,7 +261,9 @@ func measureLatency(count int64, doJobs func(int64) (time.Time, error)) (float64
 
 func measure(count int64, serverPid int, children []*child, action func() error) (measurement, error) {
 	pid := strconv.Itoa(serverPid)
-	servers, own, startedAt := processorTime(pid), applicationTime(children), time.Now()
+	servers := processorTime(pid)
+	own := applicationTime(children)
+	startedAt := time.Now()
 	err := action()
 	n := float64(count)
 	return measurement{

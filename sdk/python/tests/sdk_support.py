@@ -126,7 +126,8 @@ class Case(unittest.TestCase):
         `rule` returns a status and a JSON body, as `forward()` does, or `DROP`. A body of bytes is sent as it is, and
         headers may follow it. NDJSON is a list of lines to `rule`.
         """
-        port, requests = self.node.port, []
+        port = self.node.port
+        requests = []
 
         class Handler(BaseHTTPRequestHandler):
             def respond(self):

@@ -177,7 +177,9 @@ class Apps(Case):
     def test_middleware_around_each_kind_of_enqueue(self):
         app, move = self.app()
         app.sync()
-        seen, labels, booking = [], {"shop": "eu"}, Booking(date(2030, 1, 1))
+        seen = []
+        labels = {"shop": "eu"}
+        booking = Booking(date(2030, 1, 1))
 
         @app.around_enqueue
         def label(call):

@@ -15,7 +15,9 @@ ONCE = {"max_attempts": 1}
 
 class AroundHandlers(Case):
     def test_middleware_surrounds_each_kind_of_handler_in_its_context(self):
-        worker, events, variable = self.worker(), [], ContextVar("variable")
+        worker = self.worker()
+        events = []
+        variable = ContextVar("variable")
 
         @worker.around_job
         def outer(job):
@@ -68,7 +70,8 @@ class AroundHandlers(Case):
     def test_queues_take_turns_by_weight(self):
         # With so short a timeout no run is claimed ahead, so each claim gets one.
         runs = [self.submit(queue, queue=queue, timeout="9s") for queue in "aaaabbbb"]
-        worker, order = self.worker(queues=["a", "b"], weights={"b": 2}), []
+        worker = self.worker(queues=["a", "b"], weights={"b": 2})
+        order = []
         worker.default(lambda job: order.append(job.queue))
         self.start(worker)
         for run in runs:

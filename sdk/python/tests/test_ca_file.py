@@ -43,12 +43,14 @@ class Blocking(unittest.TestCase):
             context.load_cert_chain(keys / "node-1/node.pem", keys / "node-1/node.key")
             return (keys / "ca.pem").read_text(), context
 
-        (old_ca, old_node), (new_ca, new_node) = make_ca("old"), make_ca("new")
+        (old_ca, old_node) = make_ca("old")
+        (new_ca, new_node) = make_ca("new")
         server = self.enterContext(Server((HOST, 0), Handler))
         server.context = old_node
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         self.addCleanup(server.shutdown)
-        url, file = f"https://{HOST}:{server.server_port}", directory / "ca.pem"
+        url = f"https://{HOST}:{server.server_port}"
+        file = directory / "ca.pem"
         file.write_text(old_ca)
         with contextlib.chdir(directory):
             call = self.connect(url, "ca.pem")
@@ -77,6 +79,7 @@ class Blocking(unittest.TestCase):
 
 class Asyncio(Blocking):
     def connect(self, url, ca):
-        runner, client = self.enterContext(asyncio.Runner()), AsyncClient(url, ca=ca, token="", proxy="")
+        runner = self.enterContext(asyncio.Runner())
+        client = AsyncClient(url, ca=ca, token="", proxy="")
         self.addCleanup(lambda: runner.run(client.close()))
         return lambda: runner.run(client.list_tasks())

@@ -216,7 +216,8 @@ class Calls(Case):
         self.assertRegex(logs.output[1], r"'now' has already fired.*trigger\(")
 
     def test_a_batch_raises_if_it_did_nothing_and_logs_if_it_did_a_part(self):
-        good, bad = {"name": "a", "target": {"queue": {"name": "q"}}}, {"name": "b"}
+        good = {"name": "a", "target": {"queue": {"name": "q"}}}
+        bad = {"name": "b"}
         for call in (lambda: self.client.create_batch([bad, bad]), lambda: self.client.send_events([{}, {}])):
             with self.assertRaisesRegex(BatchError, "2 of 2 items failed") as caught:
                 call()
@@ -228,7 +229,10 @@ class Calls(Case):
         self.assertIn("error", self.client.create_batch([bad], mode="dry_run")[0])
 
     def test_calls_beyond_the_limit_wait_for_their_turn(self):
-        calls, lock, active, peaks = 2 * REQUESTS, threading.Lock(), [], []
+        calls = 2 * REQUESTS
+        lock = threading.Lock()
+        active = []
+        peaks = []
 
         def rule(path, body, forward):
             with lock:
@@ -276,14 +280,16 @@ class Credentials(Case):
         self.assertEqual(client.list_tasks()["items"], [])
 
     def test_a_private_ca(self):
-        ports, keys = free_ports(2), self.directory / "keys"
+        ports = free_ports(2)
+        keys = self.directory / "keys"
         result = run(BINARY, ["init", str(keys), "--cluster", f"1={HOST}:{ports[1]}"])
         self.assertEqual(result.returncode, 0, result.stderr)
         arguments = ["--config", str(keys / "node-1/campanile.toml"), "--data", "data"]
         node = Node(self.directory, arguments, ports, "", self.directory / "node.log")
         self.addCleanup(node.kill)
         node.start(BINARY)
-        url, token_file = f"https://{HOST}:{node.port}", keys / "admin.token"
+        url = f"https://{HOST}:{node.port}"
+        token_file = keys / "admin.token"
         client = self.enterContext(Client(url, ca=keys / "ca.pem", token_file=token_file))
 
         def is_serving():
@@ -365,7 +371,8 @@ class Failover(Case):
 
     def test_every_write_that_takes_a_key_gets_one(self):
         url, _ = self.proxy(lambda path, body, forward: forward() and DROP)
-        task, run = {"target": {"queue": {"name": "q"}}}, self.submit()
+        task = {"target": {"queue": {"name": "q"}}}
+        run = self.submit()
         self.client.cancel_run(run)
         self.connect([url, self.endpoint]).create_task(task)
         self.connect([url, self.endpoint]).create_batch([task, task])

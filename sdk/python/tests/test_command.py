@@ -190,7 +190,8 @@ class Processes(CommandCase):
         self.assertEqual(self.result("time_out", False), [])
         self.assertIn("its timeout of 2 s", self.ended(run, "timed_out")["attempts"][0]["error"])
         (self.directory / "started").unlink()
-        run, following = self.enqueue("block", True), self.enqueue("block", False)
+        run = self.enqueue("block", True)
+        following = self.enqueue("block", False)
         self.started()
         self.client.cancel_run(run)
         self.assertEqual(self.ended(following)["output"], [])
@@ -282,7 +283,9 @@ class ClaimingAhead(CommandCase):
                 began.set()
             return status, answer
 
-        began, ended, starts = threading.Event(), threading.Event(), self.directory / "starts"
+        began = threading.Event()
+        ended = threading.Event()
+        starts = self.directory / "starts"
         runs = [self.enqueue("wait", False) for _ in range(10)]
         self.work_ahead(60, self.proxy(rule)[0])
         wait(began)

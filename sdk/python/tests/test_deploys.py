@@ -68,7 +68,8 @@ class Deploys(Case):
         return [step["step"] for step in map(self.waiting_step, self.runs) if step]
 
     def test_no_order_fails_and_nothing_is_done_twice(self):
-        self.effects, self.runs = {}, []
+        self.effects = {}
+        self.runs = []
         warehouse = App(self.endpoint, name="warehouse", queue="parcels", **self.options)
         self.addCleanup(warehouse.client.close)
 

@@ -57,7 +57,8 @@ class Project:
         self.first_sync = self.manage("campanile", "sync")
         stack.enter_context(self.running("manage.py", "campanile", "worker", "--concurrency=2"))
         with socket.create_server((HOST, 0)) as listener:
-            self.port, descriptor = listener.getsockname()[1], listener.fileno()
+            self.port = listener.getsockname()[1]
+            descriptor = listener.fileno()
             command = ["-m", "gunicorn", "--preload", "--timeout=0", f"--bind=fd://{descriptor}"]
             command += ["--env=DJANGO_SETTINGS_MODULE=settings", "django.core.wsgi:get_wsgi_application()"]
             stack.enter_context(self.running(*command, pass_fds=[descriptor]))

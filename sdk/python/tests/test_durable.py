@@ -56,7 +56,9 @@ class Durable(Case):
         return self.ended(run.id, "failed")["attempts"][-1]["error"]
 
     def test_results_have_their_types_and_waiting_is_no_failure(self):
-        app, seen, failures = self.app(), [], []
+        app = self.app()
+        seen = []
+        failures = []
 
         @app.around_job
         def report(job):
@@ -124,7 +126,8 @@ class Durable(Case):
             "step 'a' has a stored result that cannot be read": lambda job: job.steps.run("a", mistyped),
             "step 'a': ZeroDivisionError": lambda job: job.steps.run("a", lambda _: 1 / 0),
         }
-        app, options = self.app(), {"durable": True, "retry": {"max_attempts": 1}}
+        app = self.app()
+        options = {"durable": True, "retry": {"max_attempts": 1}}
         tasks = [app.task(f"f-{n}", **options)(function) for n, function in enumerate(functions.values())]
         app.sync()
         self.start(app.worker())
@@ -133,7 +136,8 @@ class Durable(Case):
         self.assertIn("lambda _: 1 / 0", self.client.get_run(run.id)["stack"])
 
     def test_a_body_that_returns_because_of_a_cancel_is_in_doubt(self):
-        app, started = self.app(), threading.Event()
+        app = self.app()
+        started = threading.Event()
 
         @app.task(durable=True)
         def copy(job):
@@ -154,7 +158,8 @@ class Durable(Case):
         self.assertRaisesRegex(RuntimeError, "durable=True", app.task("plain")(lambda job: job.steps))
 
     def test_threads_share_a_request_and_its_refusal_fails_only_the_run_at_fault(self):
-        in_flight, sizes = threading.Event(), []
+        in_flight = threading.Event()
+        sizes = []
 
         def rule(path, body, forward):
             if path.endswith("/steps"):

@@ -51,7 +51,8 @@ class ProxyCase(Case):
         self.addCleanup(self.enterContext(subprocess.Popen(command, cwd=self.directory, **options)).kill)
 
     def use_tls_node(self):
-        ports, keys = [self.tls_port, *free_ports(1)], self.directory / "keys"
+        ports = [self.tls_port, *free_ports(1)]
+        keys = self.directory / "keys"
         self.assertEqual(run(BINARY, ["init", str(keys), "--cluster", f"1={HOST}:{ports[1]}"]).returncode, 0)
         arguments = ["--config", str(keys / "node-1/campanile.toml"), "--data", "data"]
         node = Node(self.directory, arguments, ports, "", self.directory / "node.log")
@@ -68,7 +69,8 @@ class ProxyCase(Case):
 
     def refusals(self):
         """Endpoints and proxies with which nothing is sent, and what the error says."""
-        secure, anonymous = f"https://{HOST}:{self.closed_port}", f"{HOST}:{self.port}"
+        secure = f"https://{HOST}:{self.closed_port}"
+        anonymous = f"{HOST}:{self.port}"
         return [
             (self.endpoint, anonymous, "answered 407; check the user"),
             (secure, f"you:hush@{anonymous}", "check the user and the password"),

@@ -46,7 +46,8 @@ class Handlers(Case):
 
     @pytest.mark.short
     def test_steps_and_their_undos_have_their_own_handlers(self):
-        worker, calls = self.worker(), []
+        worker = self.worker()
+        calls = []
         for name in ("order", "reserve", "notify", "mail"):
             worker.task(name)(lambda job, name=name: calls.append((name, job.step)))
         worker.undo("reserve")(lambda job: calls.append(("undo", job.step)))
@@ -69,7 +70,8 @@ class Handlers(Case):
         self.assertEqual(calls, [("reserve", "reserve"), ("mail", "notify"), ("order", "pack"), ("undo", "reserve")])
 
     def test_an_undo_never_reaches_the_handler_of_its_workflow(self):
-        worker, calls = self.worker(), []
+        worker = self.worker()
+        calls = []
         worker.task("charge")(lambda job: calls.append(job.step))
         worker.task("ship")(mock.Mock(side_effect=PermanentError))
         queue = {"queue": {"name": "q"}}
@@ -102,7 +104,8 @@ class Handlers(Case):
         self.assertEqual(self.ended(self.submit("notify"))["output"], "the task")
 
     def test_a_run_without_a_handler_waits_for_a_worker_that_has_one(self):
-        old, new = self.worker(), self.worker()
+        old = self.worker()
+        new = self.worker()
         old.task("known")(lambda job: "old")
         new.task("new")(lambda job: job.attempt)
         run = self.submit("new", delivery="at_most_once", retry={"max_attempts": 1})
@@ -115,7 +118,8 @@ class Handlers(Case):
         self.assertEqual(self.ended(run)["output"], 1)
 
     def test_no_job_sees_the_context_variables_of_another(self):
-        tenant, worker = contextvars.ContextVar("tenant", default=None), self.worker()
+        tenant = contextvars.ContextVar("tenant", default=None)
+        worker = self.worker()
 
         @worker.task("plain")
         def swap(job):
@@ -206,7 +210,8 @@ class Handlers(Case):
             return job.attempt
 
         self.serve(handle)
-        later, released = self.submit("later"), self.submit("release", retry={"max_attempts": 1})
+        later = self.submit("later")
+        released = self.submit("release", retry={"max_attempts": 1})
         wait_for("both errors", lambda: not errors["later"] and not errors["release"])
         wait_for("both delays", lambda: all(self.client.why(run)["why"] == "retrying" for run in (later, released)))
         self.assertEqual(self.client.get_run(released)["state"], "pending")
@@ -265,7 +270,9 @@ class Handlers(Case):
         self.ended(self.submit())
 
     def test_the_guides_export_resumes_from_its_checkpoint(self):
-        app, pages, proceed = App(self.endpoint, queue="q", **self.options), [], self.gate()
+        app = App(self.endpoint, queue="q", **self.options)
+        pages = []
+        proceed = self.gate()
         self.addCleanup(app.client.close)
 
         def export_page(page):
@@ -283,7 +290,8 @@ class Handlers(Case):
         self.assertEqual(pages, [0, 1, 2, 2, 3])
 
     def test_the_trace_context_passes_through_handlers(self):
-        worker, traces = self.worker(), []
+        worker = self.worker()
+        traces = []
         worker.task("first")(lambda job: self.client.trigger("second"))
 
         @worker.task("second")

@@ -45,7 +45,8 @@ for _ in range(2):
 
 class Idle(unittest.TestCase):
     def test_a_request_without_a_response_discards_the_idle_connections_of_its_endpoint(self):
-        idle, connections = IdleConnections(), [Mock(), Mock(), Mock()]
+        idle = IdleConnections()
+        connections = [Mock(), Mock(), Mock()]
         for endpoint, connection in zip("aab", connections, strict=True):
             idle.give_back(endpoint, connection, Mock())
         idle.give_back("a", Mock(), None)
@@ -61,8 +62,10 @@ class Blocking(unittest.TestCase):
 
     def serve(self, response, requests_each=1, reads_body=True):
         """Returns a URL. `self.ports` has the client's port of each request. A response of None never comes."""
-        ports, closed = [], threading.Event()
-        self.ports, self.closed = ports, closed
+        ports = []
+        closed = threading.Event()
+        self.ports = ports
+        self.closed = closed
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self):
@@ -133,7 +136,8 @@ class Blocking(unittest.TestCase):
 class Asyncio(Blocking):
     def connect(self, url, method="trigger_task", **options):
         """The loop does not run between the calls."""
-        runner, client = self.enterContext(asyncio.Runner()), AsyncClient(url, token="", **options)
+        runner = self.enterContext(asyncio.Runner())
+        client = AsyncClient(url, token="", **options)
         self.addCleanup(lambda: runner.run(client.close()))
         return lambda *body, **fields: runner.run(getattr(client, method)("a", *body, **fields))
 

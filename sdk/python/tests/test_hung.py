@@ -45,7 +45,8 @@ class Hung(Case):
         # An async handler that ignores its cancellation keeps the event loop from closing.
         for task, expected_status in (("plain", 0), ("stubborn", 1)):
             with self.subTest(task):
-                hung, following = self.submit(task, **ONE_SHORT_ATTEMPT), self.submit("quick")
+                hung = self.submit(task, **ONE_SHORT_ATTEMPT)
+                following = self.submit("quick")
                 process = self.spawn("-u", "-c", HANGING_WORKER, "1")
                 self.ended(following)
                 process.terminate()
@@ -81,7 +82,9 @@ class Hung(Case):
 
     def test_a_run_does_not_start_while_its_earlier_attempt_executes(self):
         url, requests = self.proxy()
-        worker, events, proceed = self.worker(url, concurrency=8, hung_after=0.2), [], threading.Event()
+        worker = self.worker(url, concurrency=8, hung_after=0.2)
+        events = []
+        proceed = threading.Event()
 
         @worker.default
         def handle(job):

@@ -149,7 +149,8 @@ class Jobs(Case):
 
     def test_only_a_callers_key_gives_content_keys(self):
         url, requests = self.proxy()
-        client, jobs = self.connect(url), [{"payload": {"b": 1, "a": 2}}, {"payload": {"a": 2, "b": 1}}]
+        client = self.connect(url)
+        jobs = [{"payload": {"b": 1, "a": 2}}, {"payload": {"a": 2, "b": 1}}]
         stored = client.trigger_many("job", jobs, idempotency_key="k")
         self.assertEqual(client.trigger_many("job", jobs, idempotency_key="k"), as_repeated(*stored))
         client.trigger_many("job", [{"key": "own"}], idempotency_key="k")

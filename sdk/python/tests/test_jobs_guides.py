@@ -40,7 +40,8 @@ class Guides(Case):
 
     def follow(self, page, skip="^API="):
         """Runs a page's commands, and returns their output. A run's id stands for that of the last trigger."""
-        printed, run = "", None
+        printed = ""
+        run = None
         for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guide" / page).read_text(), re.DOTALL):
             for command in [block] if "<<" in block else block.replace("\\\n", "").splitlines():
                 if re.search(skip, command):

@@ -40,7 +40,8 @@ class Leases(Case):
             return "done"
 
         worker, thread = self.serve(block, url, concurrency=2)
-        proceed, run = self.gate(), self.submit()
+        proceed = self.gate()
+        run = self.submit()
         wait(started)
         worker.drain(0)
         self.outlast_a_lease(requests)
@@ -79,7 +80,8 @@ class Leases(Case):
         self.join(thread)
 
     def test_cancelling_run_async_waits_for_the_handler_and_releases_its_run(self):
-        worker, events = self.worker(), []
+        worker = self.worker()
+        events = []
 
         async def main():
             started = asyncio.Event()
@@ -101,7 +103,8 @@ class Leases(Case):
         self.assertEqual([*events, self.client.get_run(run)["state"]], ["running", "pending"])
 
     def test_the_worker_stops_when_its_event_loop_does(self):
-        worker, jobs = self.worker(), []
+        worker = self.worker()
+        jobs = []
         loop = asyncio.new_event_loop()
         self.addCleanup(loop.close)
 
@@ -118,7 +121,8 @@ class Leases(Case):
         loop.run_until_complete(working)
 
     def test_a_cancellation_interrupts_an_async_handler(self):
-        started, interrupted = threading.Event(), threading.Event()
+        started = threading.Event()
+        interrupted = threading.Event()
 
         async def handle(job):
             started.set()
@@ -158,10 +162,12 @@ class Leases(Case):
         self.assertEqual(count(requests, "completions") + len(carried(requests)), 1)
 
     def test_lost_responses_neither_repeat_nor_lose_a_run(self):
-        to_lose, events = {"claims", "heartbeats", "completions"}, []
+        to_lose = {"claims", "heartbeats", "completions"}
+        events = []
 
         def rule(path, body, forward):
-            reply, call = forward(), path.rpartition("/")[2]
+            reply = forward()
+            call = path.rpartition("/")[2]
             if reply[1].get("runs"):
                 events.append(call)
                 if call in to_lose:
@@ -180,7 +186,9 @@ class Leases(Case):
         self.assertEqual((run["attempt"], run.get("returns", 0)), (1, 0))
 
     def test_heartbeats_leave_a_node_that_stops_responding(self):
-        hangs, resume, jobs = threading.Event(), self.gate(), []
+        hangs = threading.Event()
+        resume = self.gate()
+        jobs = []
         first, _ = self.proxy(lambda path, body, forward: (resume.wait() and DROP) if hangs.is_set() else forward())
         second, requests = self.proxy()
 
@@ -195,7 +203,8 @@ class Leases(Case):
 
     def serve_behind_a_silent_completion(self):
         """The first endpoint never answers the first completion, and no request times out. Returns that run."""
-        resume, silent = threading.Event(), []
+        resume = threading.Event()
+        silent = []
 
         def rule(path, body, forward):
             if path.endswith("completions") and not silent:
@@ -249,7 +258,8 @@ class Leases(Case):
         def rule(path, body, forward):
             return resume.wait() and DROP if path.endswith("steps") and count(requests, "steps") == 1 else forward()
 
-        (url, requests), calls = self.proxy(rule), []
+        (url, requests) = self.proxy(rule)
+        calls = []
         worker = self.worker(url, timeout=3600)
         worker.task("job", durable=True)(lambda job: job.steps.run("pay", calls.append))
         self.start(worker)
@@ -266,7 +276,8 @@ class Leases(Case):
         self.assertEqual((requests[-1][1]["claim_id"], requests[-1][1]["wait"]), (waiting["claim_id"], "0ms"))
 
     def test_a_proxys_own_errors_cost_no_result_while_the_lease_lasts(self):
-        statuses, calls = {"steps": 404, "completions": 408}, []
+        statuses = {"steps": 404, "completions": 408}
+        calls = []
 
         def rule(path, body, forward):
             status = statuses.get(path.rpartition("/")[2])
@@ -322,7 +333,8 @@ class Leases(Case):
     def work_off_a_backlog(self, on_carrying_claim, jobs=6, concurrency=1):
         """Checks that each job runs once, and returns the worker's requests. The limit keeps runs from waiting."""
         self.client.put_task("job", queue="q", concurrency={"key": "all", "limit": 100})
-        runs, handled = self.client.trigger_many("job", [{"payload": n} for n in range(jobs)]), []
+        runs = self.client.trigger_many("job", [{"payload": n} for n in range(jobs)])
+        handled = []
         url, requests = self.proxy(
             lambda _, body, forward: on_carrying_claim(forward) if "completions" in body else forward()
         )

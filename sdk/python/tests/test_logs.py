@@ -69,7 +69,8 @@ class Logs(Case):
             job.log("last", error=True)
 
         self.work(handle)
-        proceed, run = self.gate(), self.submit()
+        proceed = self.gate()
+        run = self.submit()
         wait_for("the first line", lambda: self.text(run) == "first 1 None\n")
         proceed.set()
         self.assertNotIn("output_tail", self.ended(run))
@@ -109,7 +110,9 @@ class Logs(Case):
         self.assertEqual(self.text(self.ended(self.submit())["id"]), "first job\nstart 1\nstart 2\n")
 
     def test_the_records_of_concurrent_jobs_do_not_mix(self):
-        root, logger, barrier = logging.getLogger(), logging.getLogger("shop"), threading.Barrier(8)
+        root = logging.getLogger()
+        logger = logging.getLogger("shop")
+        barrier = threading.Barrier(8)
         self.enterContext(mock.patch.object(root, "handlers", []))
         self.addCleanup(root.setLevel, root.level)
         exec(guide_example("JobLogHandler()"), {})
@@ -197,7 +200,8 @@ class Logs(Case):
         endpoint, requests = self.proxy(
             lambda path, _, forward: DROP if path.endswith("heartbeats") and started.is_set() else forward()
         )
-        started, taken_over = self.gate(), self.gate()
+        started = self.gate()
+        taken_over = self.gate()
         with self.assertLogs("campanile") as logged:
             stale, thread = self.work(handle, endpoint, lease=3)
             run = self.submit()

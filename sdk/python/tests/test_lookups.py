@@ -39,7 +39,8 @@ class Lookups(Case):
 
     def readers(self):
         """Returns a call of each kind of client, which opens a new connection each time."""
-        plain, concurrent = self.connect(URL), AsyncClient(URL, **self.options)
+        plain = self.connect(URL)
+        concurrent = AsyncClient(URL, **self.options)
 
         def read():
             with plain:
@@ -56,7 +57,8 @@ class Lookups(Case):
         closed = self.enterContext(socket.socket())
         closed.bind((HOST, 0))
         other, _ = self.proxy(lambda *_: (200, {"items": ["moved"]}))
-        failing, never = mock.Mock(side_effect=socket.gaierror("no such name")), self.gate()
+        failing = mock.Mock(side_effect=socket.gaierror("no such name"))
+        never = self.gate()
         for read in self.readers():
             self.ports = failing
             self.assertRaisesRegex(UnreachableError, "no such name", read)
@@ -78,7 +80,8 @@ class Lookups(Case):
 
     def test_a_connection_lasts_from_one_heartbeat_to_the_next(self):
         for is_repeatable in (True, False):
-            idle, connection = IdleConnections(), mock.Mock()
+            idle = IdleConnections()
+            connection = mock.Mock()
             with mock.patch("campanile._transport.time", monotonic=mock.Mock(side_effect=[0, 21])):
                 idle.give_back(URL, connection, mock.Mock())
                 self.assertIs(idle.take(URL, is_repeatable), connection if is_repeatable else None)

@@ -20,7 +20,8 @@ TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 class Spans(Case):
     def setUp(self):
         super().setUp()
-        self.exporter, self.provider = InMemorySpanExporter(), TracerProvider()
+        self.exporter = InMemorySpanExporter()
+        self.provider = TracerProvider()
         self.provider.add_span_processor(SimpleSpanProcessor(self.exporter))
         self.tracer = self.provider.get_tracer("test")
         self.app = App(self.endpoint, name="shop", queue="q", **self.options)
@@ -134,7 +135,8 @@ class Spans(Case):
         os.environ.update({f"CAMPANILE_{name.upper()}": value for name, value in settings.items()})
         scope = {"app": App(name="shop", queue="shop")}
         exec(guide_example("def pass_tenant") + guide_example("instrument(app)"), scope)
-        app, tenant = scope["app"], scope["tenant"]
+        app = scope["app"]
+        tenant = scope["tenant"]
         job = app.task("job")(lambda: tenant.get())
         app.sync()
         self.start(app.worker())

@@ -106,7 +106,8 @@ worker.run()
 
 class Processes(Case):
     def start_blocked_run(self):
-        run, process = self.submit(), self.spawn("-c", BLOCKING_WORKER)
+        run = self.submit()
+        process = self.spawn("-c", BLOCKING_WORKER)
         wait_for("the handler", (self.directory / "started").exists)
         return run, process
 

@@ -142,7 +142,9 @@ class Reports(Case):
             self.assertNotIn("ERROR", self.levels(handle, lambda grace=grace: cancel(grace)))
 
     def test_a_blocked_log_handler_has_the_jobs_context_and_holds_up_no_other_job(self):
-        tenant, seen, proceed = ContextVar("tenant"), [], threading.Event()
+        tenant = ContextVar("tenant")
+        seen = []
+        proceed = threading.Event()
         handler = logging.Handler(logging.ERROR)
         handler.emit = lambda record: seen.append(tenant.get(None)) or wait(proceed)
         logging.getLogger("campanile").addHandler(handler)
@@ -157,7 +159,8 @@ class Reports(Case):
         self.ended(self.submit())
 
     def test_middleware_sees_an_unusable_output_and_cannot_make_it_repeat_the_work(self):
-        worker, errors = self.worker(), []
+        worker = self.worker()
+        errors = []
 
         @worker.around_job
         def replace(job):

@@ -63,8 +63,10 @@ class Sharing(Case):
             shared.set() if path.endswith(":batch") else wait(shared)
             return forward()
 
-        (url, requests), shared = self.proxy(rule), self.gate()
-        client, calls = self.connect(url), []
+        (url, requests) = self.proxy(rule)
+        shared = self.gate()
+        client = self.connect(url)
+        calls = []
         with ThreadPoolExecutor(IN_FLIGHT + 4) as threads:
             for n in range(IN_FLIGHT + 4):
                 calls.append(threads.submit(client.trigger, "job", n))
@@ -201,7 +203,8 @@ class Sharing(Case):
     @mock.patch("campanile._sender.REQUESTS", 1)
     def cancel_while_waiting_for_a_slot(self, name, cancelled):
         """Job 0 holds the only slot, and jobs 1 to 3 are a group. Returns the others' outcomes, and the batches."""
-        arrived, resume = self.gate(), self.gate()
+        arrived = self.gate()
+        resume = self.gate()
 
         def rule(path, body, forward):
             arrived.set()
@@ -227,7 +230,8 @@ class Sharing(Case):
         self.assertEqual(([(type(one), one.code) for one in errors], sent), ([(ApiError, "task_not_found")] * 3, []))
 
     def test_a_shared_request_that_was_abandoned_leaves_the_outcome_unknown(self):
-        arrived, resume = self.gate(), self.gate()
+        arrived = self.gate()
+        resume = self.gate()
         url, _ = self.proxy(for_batches(lambda _: arrived.set() or (resume.wait() and DROP)))
 
         async def main(client):
@@ -251,7 +255,8 @@ class Sharing(Case):
 
     def test_a_call_that_is_cancelled_during_the_request_leaves_the_others_their_answers(self):
         for start, cancelled in ((0, 1), (4, 2)):
-            stored, resume = threading.Event(), self.gate()
+            stored = threading.Event()
+            resume = self.gate()
 
             def rule(forward, stored=stored, resume=resume):
                 reply = forward()

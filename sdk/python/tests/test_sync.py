@@ -67,7 +67,8 @@ class Sync(Case):
 
     def test_runs_in_an_old_queue_are_reported_until_they_are_moved(self):
         self.app(queue="before", mail={}).sync()
-        run, app = self.client.trigger("mail")["run"], self.app(mail={})
+        run = self.client.trigger("mail")["run"]
+        app = self.app(mail={})
         for _ in range(2):
             self.assertRegex(self.sync(app)[1], "'mail'.*before.*move=True")
         self.assertEqual([self.logged(app, move=True)[1], self.sync(app)[1]], ["", ""])
@@ -192,7 +193,8 @@ class Sync(Case):
         self.assertEqual([name for name, schedules in self.tasks("schedules").items() if schedules], ["a", "b"])
 
     def test_the_rollback_of_a_rename_pauses_the_new_name(self):
-        old, new = self.app(a=CRON), self.app(x={"every": "1h", "former_names": ["a"]})
+        old = self.app(a=CRON)
+        new = self.app(x={"every": "1h", "former_names": ["a"]})
         old.sync()
         self.assertIn("starts its interval again", self.sync(new)[1])
         self.assertRegex(self.sync(old)[1], "^.*'x'.*paused$")
@@ -238,7 +240,8 @@ class Sync(Case):
             return status, answer
 
         url, _ = self.proxy(rule)
-        shop, billing = self.app(endpoint=url, mail={}), self.app("billing", endpoint=url)
+        shop = self.app(endpoint=url, mail={})
+        billing = self.app("billing", endpoint=url)
         billing.task("mail")(lambda: "billing")
         shop.sync()
         run = shop.tasks["mail"].enqueue()

@@ -51,7 +51,8 @@ def test_every_form_of_enqueue_is_captured(app):
     def book(day: date):
         pass
 
-    day, client = date(2030, 1, 1), app.client
+    day = date(2030, 1, 1)
+    client = app.client
     with capture_jobs(app) as jobs:
         run = book.enqueue(day, delay="1h")
         asyncio.run(book.enqueue_async(day, priority=1))

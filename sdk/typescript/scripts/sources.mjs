@@ -65,7 +65,8 @@ function responseOf(responses, schemas) {
 function methodSource(path, method, described, schemas, times) {
   const { operationId: id, 'x-resend': resend, parameters = [], requestBody, responses } = described;
   const located = (location) => parameters.filter((parameter) => parameter.in === location);
-  const [query, headers] = [located('query'), located('header')];
+  const query = located('query');
+  const headers = located('header');
   // Below a namespace, the client supplies the namespace's name.
   const names = [...path.replace('{ns}/', '').matchAll(/{(\w+)}/g)].map(([, name]) => name);
   const signature = names.map((name) => {

@@ -119,7 +119,8 @@ test("every delayed job reaches its task's handler, also beside others with the 
   const remind = app.task('remind', (name, { occurrence, scheduledAt }) => ({ name, occurrence, scheduledAt }));
   await app.sync();
   work(t, app);
-  const [names, at] = [['ann', 'bob', 'cy'], new Date(Date.now() + 1000)];
+  const names = ['ann', 'bob', 'cy'];
+  const at = new Date(Date.now() + 1000);
   const results = await Promise.all(names.map(async (name) => (await remind.enqueue(name, { at })).result()));
   assert.deepEqual(
     results.map(({ name }) => name),

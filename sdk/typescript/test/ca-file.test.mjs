@@ -16,7 +16,8 @@ import { fetchTransport } from '../dist/http/transport.js';
 import { BINARY } from './support/node.mjs';
 
 test('a client follows its CA file', async (t) => {
-  const [start, directory] = [process.cwd(), mkdtempSync(join(tmpdir(), 'campanile-typescript-'))];
+  const start = process.cwd();
+  const directory = mkdtempSync(join(tmpdir(), 'campanile-typescript-'));
   t.after(() => rmSync(directory, { recursive: true }));
   const [old, renewed] = ['old', 'new'].map((name) => {
     execFileSync(BINARY, ['init', join(directory, name), '--cluster', '1=127.0.0.1:7801'], { stdio: 'pipe' });

@@ -321,7 +321,8 @@ test("an endpoint may have a path, and a proxy's 429 is retried unless Retry-Aft
 });
 
 test('calls beyond the limit wait for their turn, or leave the line unsent', async () => {
-  const [full, answer] = [gate(), gate()];
+  const full = gate();
+  const answer = gate();
   const proxy = await startProxy(node.endpoint, async (_, forward) => {
     if (proxy.requests.length === 256) full.open();
     await answer;
@@ -361,7 +362,8 @@ test('a call to a silent node ends with its timeout or its signal', async () => 
 test('a private CA is trusted, and a rejected token is read again', async (t) => {
   const secure = await startNode({ secure: true });
   t.after(secure.stop);
-  const [ca, adminFile] = [join(secure.keys, 'ca.pem'), join(secure.keys, 'admin.token')];
+  const ca = join(secure.keys, 'ca.pem');
+  const adminFile = join(secure.keys, 'admin.token');
   const untrusting = new Client(secure.endpoint, { tokenFile: adminFile, timeout: 5 });
   await assert.rejects(untrusting.triggerTask('a'), { code: 'unreachable', detail: /certificate/ });
   await assert.rejects(new Client(secure.endpoint, { ca: adminFile }).whoami(), /has no PEM certificate/);

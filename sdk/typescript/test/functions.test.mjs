@@ -44,7 +44,8 @@ test("an app's function calls a task through its schemas, and middleware sees th
 });
 
 test('a function that succeeds with messages that no wait took is reported', async (t) => {
-  const [started, finish] = [gate(), gate()];
+  const started = gate();
+  const finish = gate();
   const queue = await createFunction(t, ({ steps }) => steps.run('mail', () => (started.open(), finish)));
   const id = await queue.trigger();
   await started;

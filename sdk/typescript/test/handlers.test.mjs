@@ -23,7 +23,8 @@ test('a job describes its run, and the return value is the output', async (t) =>
   const id = await queue.trigger({ to: 'ü' }, { headers });
   const started = gate();
   queue.work((job) => (started.open(job), [job.payload]));
-  const [job, run] = [await started, await queue.reach(id, 'succeeded')];
+  const job = await started;
+  const run = await queue.reach(id, 'succeeded');
   assert.deepEqual(run.output, [{ to: 'ü' }]);
   assert.deepEqual(
     [job.runId, job.task, job.queue, job.attempt, job.fencingToken, job.occurrence, job.scheduledAt.toISOString()],
@@ -34,7 +35,8 @@ test('a job describes its run, and the return value is the output', async (t) =>
 });
 
 test("a handler's calls carry the trace context of its own run", async (t) => {
-  const [queue, children] = [await createQueue(t, node.endpoint), await createQueue(t, node.endpoint)];
+  const queue = await createQueue(t, node.endpoint);
+  const children = await createQueue(t, node.endpoint);
   const traces = ['4b', '5c', undefined].map((byte) => byte && `00-${byte.repeat(16)}-`);
   for (const [index, trace] of traces.entries()) {
     await queue.trigger(index, { headers: { traceparent: trace && `${trace}${'0f'.repeat(8)}-01` } });

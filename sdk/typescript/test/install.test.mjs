@@ -15,7 +15,8 @@ const SDK = fileURLToPath(new URL('..', import.meta.url));
 const node = await startNode();
 after(node.stop);
 
-const [copy, project] = [join(node.directory, 'sdk'), join(node.directory, 'project')];
+const copy = join(node.directory, 'sdk');
+const project = join(node.directory, 'project');
 const env = { ...process.env, CAMPANILE_ENDPOINT: node.endpoint };
 async function run(program, ...args) {
   const result = promisify(execFile)(program, args, { cwd: project, env });

@@ -45,8 +45,10 @@ test('a blocked event loop keeps its lease through a drain, and claims nothing m
 
 test('a handler that blocks sees a cancellation, and keeps its slot until it ends', async (t) => {
   const queue = await createQueue(t, node.endpoint);
-  const [first, second] = [await queue.trigger('block'), await queue.trigger()];
-  const [noticed, finish] = [gate(), gate()];
+  const first = await queue.trigger('block');
+  const second = await queue.trigger();
+  const noticed = gate();
+  const finish = gate();
   const handler = async (job) => {
     if (job.payload !== 'block') return;
     const url = `${node.endpoint}/v1/namespaces/default/runs/${job.runId}/cancel`;
@@ -105,7 +107,8 @@ test('lost responses to a claim, a heartbeat and a completion do not repeat a jo
 
 test('no handler starts before the first heartbeat is answered, and a drain declines the run', async (t) => {
   const queue = await createQueue(t, node.endpoint, { delivery: 'at_most_once', retry: undefined });
-  const [arrived, answer] = [gate(), gate()];
+  const arrived = gate();
+  const answer = gate();
   const proxy = await startProxy(node.endpoint, async (request, forward) => {
     const response = await forward();
     if (isHeartbeat(request)) await (arrived.open(), answer);
@@ -124,7 +127,8 @@ test('no handler starts before the first heartbeat is answered, and a drain decl
 test('after the drain timeout, a run is released only once its handler has ended', async (t) => {
   const queue = await createQueue(t, node.endpoint);
   const id = await queue.trigger();
-  const [started, finish] = [gate(), gate()];
+  const started = gate();
+  const finish = gate();
   const handler = async (job) => {
     started.open(job);
     await finish;
@@ -159,7 +163,8 @@ test('claims and results are batched within the concurrency and the body limit',
   const proxy = await startProxy(node.endpoint, passOn);
   const ids = await Promise.all(Array.from({ length: 60 }, () => queue.trigger()));
   const full = gate();
-  let [running, peak] = [0, 0];
+  let running = 0;
+  let peak = 0;
   const handler = async () => {
     peak = Math.max(peak, ++running);
     if (running === 40) full.open();
@@ -177,7 +182,9 @@ test('claims and results are batched within the concurrency and the body limit',
 async function workBacklog(t, proxy, definition) {
   const queue = await createQueue(t, node.endpoint, definition);
   const ids = await Promise.all(Array.from({ length: 12 }, (_, index) => queue.trigger(index)));
-  let [calls, running, peak] = [0, 0, 0];
+  let calls = 0;
+  let running = 0;
+  let peak = 0;
   const handler = async ({ payload, saveCheckpoint }) => {
     calls++;
     peak = Math.max(peak, ++running);
@@ -273,7 +280,8 @@ test('both threads use the private CA, and renew a token that is revoked during 
   t.after(secure.stop);
   const queue = await createQueue(t, secure.endpoint, {}, { ca, tokenFile: join(secure.keys, 'admin.token') });
   const tokenFile = join(secure.directory, 'token');
-  let [number, token] = [0, ''];
+  let number = 0;
+  let token = '';
   const rotate = async () => {
     ({ secret: token } = await queue.client.createToken({ name: `w${++number}`, grants: [{ role: 'admin' }] }));
     writeFileSync(tokenFile, token);

@@ -35,7 +35,8 @@ function linesUpTo(queue, id, end, attempt) {
 
 test('lines appear while the job runs, and the last ones are sent before its result', async (t) => {
   const queue = await createQueue(t, node.endpoint);
-  const [proxy, proceed] = [await startLogProxy((forward) => forward()), gate()];
+  const proxy = await startLogProxy((forward) => forward());
+  const proceed = gate();
   let ended;
   const handler = async (job) => {
     ended?.log('after the end');
@@ -76,7 +77,9 @@ test('the console and the stream keep concurrent jobs apart', async (t) => {
   // Like winston with a slow transport, this logger passes its entries on in the context of another job.
   const held = [];
   const logger = { write: (entry) => held.push(entry) };
-  const [restore, stream, warnings] = [captureConsole(), jobLogStream(logger), collectWarnings(t)];
+  const restore = captureConsole();
+  const stream = jobLogStream(logger);
+  const warnings = collectWarnings(t);
   assert.equal(captureConsole(), restore);
   const queue = await createQueue(t, node.endpoint, ONCE);
   const ids = await Promise.all(range(0, 8).map(() => queue.trigger()));
@@ -141,7 +144,8 @@ test('a flood keeps its start and its end in bounded memory, and lines pass a bl
     }).run();`;
   const child = spawn(process.execPath, ['--input-type=module', '-e', program], { stdio: 'inherit' });
   t.after(() => stopProcess(child));
-  const [exited, id] = [once(child, 'exit'), await queue.trigger(file)];
+  const exited = once(child, 'exit');
+  const id = await queue.trigger(file);
   await linesUpTo(queue, id, 'one\ntwo\n');
   writeFileSync(file, '');
   assert.deepEqual(await exited, [0, null]);
@@ -153,7 +157,8 @@ test('a flood keeps its start and its end in bounded memory, and lines pass a bl
 
 test('a stale token is reported once, and its lines are dropped', async (t) => {
   const queue = await createQueue(t, node.endpoint);
-  const [started, takenOver] = [gate(), gate()];
+  const started = gate();
+  const takenOver = gate();
   let isCutOff = false;
   const proxy = await startProxy(node.endpoint, ({ url }, forward) =>
     isCutOff && url.endsWith('/heartbeats') ? undefined : forward(),
@@ -210,7 +215,8 @@ test('a log request without an answer holds back neither the result nor the stop
 });
 
 test('callHandler ignores lines, unless it is given a log', async (t) => {
-  const [handler, log] = [(job) => job.log('line', 1) ?? 7, t.mock.fn()];
+  const handler = (job) => job.log('line', 1) ?? 7;
+  const log = t.mock.fn();
   assert.deepEqual([await callHandler(handler, null), await callHandler(handler, null, { log })], [7, 7]);
   assert.deepEqual(log.mock.calls[0].arguments, ['line', 1]);
 });

@@ -32,7 +32,9 @@ test("a wait and a call with the user's timeout outlast six back-offs, and the w
     ...Array(3).fill(problem(503, 'no_leader')),
   ];
   const connect = async (options) => new Client((await failing(...outage)).endpoint, options);
-  const [waiting, patient, usual] = [await connect(), await connect({ timeout: 120 }), await connect()];
+  const waiting = await connect();
+  const patient = await connect({ timeout: 120 });
+  const usual = await connect();
   const results = await Promise.all([
     waiting.waitForRun(id),
     patient.getRun(id),

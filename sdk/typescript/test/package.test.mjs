@@ -123,8 +123,10 @@ test("the guide's typed examples compile and work", async (t) => {
 });
 
 test("the guide's Express example accepts a node's webhook, and rejects stale and unsigned ones", async (t) => {
-  const [key, port] = [seededKey('invoices'), await freePort()];
-  const [secret, url] = [`whsec_${key.toString('base64')}`, `http://127.0.0.1:${port}/invoices`];
+  const key = seededKey('invoices');
+  const port = await freePort();
+  const secret = `whsec_${key.toString('base64')}`;
+  const url = `http://127.0.0.1:${port}/invoices`;
   start(t, example('verifyWebhook'), { WEBHOOK_SECRET: secret, PORT: port });
   const unsigned = await waitFor('the receiver', () => fetch(url, { method: 'POST', body: '{}' }).catch(() => false));
   assert.equal(unsigned.status, 401);

@@ -6,7 +6,8 @@ import { FencingGuard, SignatureError, StaleTokenError, verifyWebhook } from 'ca
 
 import { seededKey } from './support/seed.mjs';
 
-const [key, otherKey] = [seededKey('current'), seededKey('other')];
+const key = seededKey('current');
+const otherKey = seededKey('other');
 const [secret, otherSecret] = [key, otherKey].map((bytes) => `whsec_${bytes.toString('base64')}`);
 const BODY = '{"name":"ü"}';
 

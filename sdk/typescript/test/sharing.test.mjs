@@ -185,7 +185,8 @@ test('a signal or a timeout ends only its own call, and a call that has not left
   t.mock.method(globalThis, 'setTimeout', (run, ms, ...rest) => setTimeout(run, ms === 50 ? 60_000 : ms, ...rest));
   const answer = gate();
   const { requests, trigger, payloadsOf, countWaiting } = await proxiedQueue(t, (_, forward) => answer.then(forward));
-  const [sent, unsent] = [new AbortController(), new AbortController()];
+  const sent = new AbortController();
+  const unsent = new AbortController();
   const aborted = trigger('aborted', { signal: sent.signal });
   const late = assert.rejects(trigger('late', { timeout: 1 }), { code: 'outcome_unknown' });
   const kept = [trigger(0)];

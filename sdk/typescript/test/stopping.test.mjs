@@ -57,7 +57,8 @@ test('the lease thread does not load the preloads of NODE_OPTIONS again', async 
 describe('stopping', { concurrency: true }, () => {
   test('a hung handler is reported and loses its slot, and a drain does not wait for it', async (t) => {
     const queue = await createQueue(t, node.endpoint, { timeout: '2s', ...ONCE });
-    const [hung, next] = [await queue.trigger('hang'), await queue.trigger()];
+    const hung = await queue.trigger('hang');
+    const next = await queue.trigger();
     const started = gate();
     const handler = (job) => job.payload && (started.open(job), gate());
     const { worker, stopped } = queue.work(handler, { hungAfter: 0.1 });
@@ -88,7 +89,8 @@ describe('stopping', { concurrency: true }, () => {
   test('a handler that outlasts its timeout keeps its run until it ends, and has then timed out', async (t) => {
     const queue = await createQueue(t, node.endpoint, { timeout: '2s' });
     const id = await queue.trigger();
-    const [told, finish] = [gate(), gate()];
+    const told = gate();
+    const finish = gate();
     const handler = (job) => job.attempt > 1 || (told.open(job), finish);
     queue.work(handler, { concurrency: 2, hungAfter: 60, lease: 3 });
     const job = await told;
@@ -115,8 +117,10 @@ describe('stopping', { concurrency: true }, () => {
 
   test('a cancelled handler keeps its concurrency key until it ends', async (t) => {
     const queue = await createQueue(t, node.endpoint, { concurrency: { key: 'cancelled', limit: 1 } });
-    const [first, second] = [await queue.trigger('slow'), await queue.trigger()];
-    const [started, finish] = [gate(), gate()];
+    const first = await queue.trigger('slow');
+    const second = await queue.trigger();
+    const started = gate();
+    const finish = gate();
     queue.work((job) => job.payload && (started.open(job), finish), { concurrency: 2, hungAfter: 60 });
     const job = await started;
     await queue.client.cancelRun(first);
@@ -131,7 +135,8 @@ describe('stopping', { concurrency: true }, () => {
   test('a drain reports the handlers that ignore its timeout', async (t) => {
     const queue = await createQueue(t, node.endpoint);
     const id = await queue.trigger();
-    const [started, finish] = [gate(), gate()];
+    const started = gate();
+    const finish = gate();
     const { worker } = queue.work(() => (started.open(), finish), { drainTimeout: 0, hungAfter: 0.1 });
     await started;
     worker.drain();

@@ -319,7 +319,8 @@ if (data.replay) { el('replay').textContent = data.replay; el('again').hidden = 
 for (const v of data.violations.slice(0, 200)) {
   const line = document.createElement('button');
   line.type = 'button';
-  const [when, name] = [document.createElement('i'), document.createElement('b')];
+  const when = document.createElement('i');
+  const name = document.createElement('b');
   when.textContent = seconds(v.t) + '  ';
   name.textContent = v.invariant + '  ';
   const context = document.createElement('small');

@@ -187,7 +187,8 @@ def test_a_finally_step_must_work_after_a_failure():
 def test_a_deadlock_fails_and_a_slow_rate_does_not():
     def holding(name, first, second):
         limit = {"target": QUEUE, "needs": ["nap"], "concurrency": {"key": second, "limit": 1}}
-        steps, schedules = {"nap": {"sleep": "1s"}, "b": limit}, [{"cron": "0 * * * *"}]
+        steps = {"nap": {"sleep": "1s"}, "b": limit}
+        schedules = [{"cron": "0 * * * *"}]
         return workflow(name, steps, concurrency={"key": first, "limit": 1}, schedules=schedules)
 
     slow = {"target": QUEUE, "for_each": {"items": [1, 2, 3, 4, 5]}, "rate_limit": {"key": "k", "rate": "1/m"}}

@@ -48,7 +48,8 @@ def generate(name, rng):
 
 def simulate(task):
     """Returns the trials whose ends depend on no timing, each with its job and samples."""
-    name, steps = task["name"], task["target"]["workflow"]["steps"]
+    name = task["name"]
+    steps = task["target"]["workflow"]["steps"]
     samples = {name: {"payload": {"n": 5, "rows": [1, 2]}, "steps": dict.fromkeys(steps, OUTPUT | {"run": ""})}}
     command = [SIMULATOR, "test", write("w.json", task), "--samples", write("samples.json", samples), "--json"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -71,7 +72,8 @@ class Replay:
 
     def script(self, run, step):
         [job] = self.trials[run]["jobs"]
-        label, output = f"{job['task']}/{step}", self.trials[run]["samples"][job["task"]]["steps"][step]
+        label = f"{job['task']}/{step}"
+        output = self.trials[run]["samples"][job["task"]]["steps"][step]
         return job.get("fail") == label, label in job.get("withhold", []), job.get("lose") == label, output
 
     def work(self):

@@ -251,7 +251,8 @@ class Attempt:
     def settle_checkpoints(self, count: int, result: bool | Exception) -> None:
         """Wakes the waiters of the `count` oldest checkpoints."""
         with self._checkpoint_lock:
-            settled, self.checkpoints = self.checkpoints[:count], self.checkpoints[count:]
+            settled = self.checkpoints[:count]
+            self.checkpoints = self.checkpoints[count:]
         for _, stored in settled:
             if isinstance(result, Exception):
                 stored.set_exception(result)

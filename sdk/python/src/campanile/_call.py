@@ -118,8 +118,10 @@ def build_call(
 
 def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration | None, app: str | None) -> Call:
     """Builds the most frequent call, with less work than `build_call`."""
-    target, trace = _trigger_target(namespace, name), _trace.get()
-    headers, content = {"idempotency-key": key}, None
+    target = _trigger_target(namespace, name)
+    trace = _trace.get()
+    headers = {"idempotency-key": key}
+    content = None
     if trace != (None, None):
         headers.update(
             (header, value) for header, value in zip(_TRACE_HEADERS, trace, strict=True) if value is not None
@@ -129,7 +131,8 @@ def trigger_call(namespace: str, name: str, body: Any, key: str, ttl: Duration |
     if app:
         headers[APP_HEADER] = app
     if body:
-        headers["content-type"], content = JSON, encode_json(body)
+        headers["content-type"] = JSON
+        content = encode_json(body)
     # A header loses the spaces around its value, and a line does not.
     shares = (namespace, trace, ttl, app) if key.isprintable() and key == key.strip() else None
     return Call("POST", target, headers, content, False, True, ("run", "occurrence_id"), False, 0.0, None, shares)

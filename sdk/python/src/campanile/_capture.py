@@ -35,8 +35,10 @@ def capture_jobs(app: App) -> Iterator[list[CapturedJob]]:
     Payloads are checked and middleware runs as usual, and a repeated idempotency key adds no job. Any other call of the
     app's clients, such as `run.result()`, raises `RuntimeError`.
     """
-    recorder, clients = _Recorder(), (app.client, app.async_client)
-    app.client, app.async_client = _Client(recorder, app), _AsyncClient(recorder, app)
+    recorder = _Recorder()
+    clients = (app.client, app.async_client)
+    app.client = _Client(recorder, app)
+    app.async_client = _AsyncClient(recorder, app)
     try:
         yield recorder.jobs
     finally:
@@ -59,7 +61,8 @@ class _Recorder:
 
     def _add(self, name: str, job: Mapping[str, Any], default_key: str | None) -> types.Triggered:
         options: Any = {key: value for key, value in job.items() if value is not None}
-        payload, key = options.pop("payload", None), key_or_random(options.pop("key", None), default_key)
+        payload = options.pop("payload", None)
+        key = key_or_random(options.pop("key", None), default_key)
         # This raises what a real client would.
         body = json.loads(encode_json(trigger_body(payload, options) or {}))
         if first := self._answers.get((name, key)):

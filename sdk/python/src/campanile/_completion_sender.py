@@ -199,7 +199,8 @@ class CompletionSender:
 
         Otherwise it waits even longer, because a new leader renews the leases after an outage.
         """
-        now, is_final = time.monotonic(), is_refused or self._host.is_draining
+        now = time.monotonic()
+        is_final = is_refused or self._host.is_draining
         unsent = [attempt for attempt in self._attempts.values() if not attempt.is_reporting]
         for attempt in failed + unsent:
             if attempt.completion is not None and now >= attempt.expires_at and (is_final or attempt.is_lost):

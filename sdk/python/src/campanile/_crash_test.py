@@ -120,9 +120,11 @@ class _Trial(FakeJournal):
             job = FakeJob(attempt=number, scheduled_at=self._test.scheduled_at)
             self._is_down = False
             try:
-                self.result, self.error = self._test.attempt(job, self), None
+                self.result = self._test.attempt(job, self)
+                self.error = None
             except (Exception, Parked) as error:
-                self.result, self.error = None, error
+                self.result = None
+                self.error = error
             if self._survives(END, ""):
                 break
         if self._traps:

@@ -46,7 +46,8 @@ class _Decoder:
             return value
         if type(kind) is type and _is_plain_dataclass(kind):
             return _ROOT._record(kind, value, path)
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        origin = get_origin(kind) or kind
+        arguments = get_args(kind)
         if origin is Annotated:
             return self.decode(arguments[0], value, path)
         if origin is Union:
@@ -86,7 +87,8 @@ class _Decoder:
         """Prefers a member that keeps all of the value, so that a class does not win over one with more fields."""
         if value is None and type(None) in kinds:
             return None
-        matches, errors = [], []
+        matches = []
+        errors = []
         for kind in kinds:
             try:
                 matches.append(self.decode(kind, value, path))

@@ -87,7 +87,8 @@ def batch_error(results: Sequence[Any], errors: Mapping[int, CampanileError]) ->
     first = errors[index]
     message = f"{len(errors)} of {len(results)} items failed, the first at index {index}: {first}"
     error = BatchError(message, first.problem, first.status)
-    error.results, error.errors = list(results), dict(errors)
+    error.results = list(results)
+    error.errors = dict(errors)
     return error
 
 

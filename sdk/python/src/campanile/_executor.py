@@ -60,10 +60,12 @@ class Executor:
         """
         on_loop = []
         calls: list[PoolCall] = []
-        last, is_async = None, False
+        last = None
+        is_async = False
         for attempt, handler in work:
             if handler is not last:
-                last, is_async = handler, inspect.iscoroutinefunction(handler)
+                last = handler
+                is_async = inspect.iscoroutinefunction(handler)
             if is_async:
                 on_loop.append((attempt, Job(attempt), handler))
             else:
@@ -123,7 +125,8 @@ class Executor:
                 ended.set_exception(error)
 
         def start() -> None:
-            attempt.task, attempt.thread = self._loop.create_task(run()), threading.get_ident()
+            attempt.task = self._loop.create_task(run())
+            attempt.thread = threading.get_ident()
 
         self._loop.call_soon_threadsafe(start)
         return ended.result()
@@ -218,7 +221,8 @@ def _failed(attempt: Attempt, error: BaseException) -> Completion:
         return release(error.delay) if error.delay else RELEASE
     expected = (Release, Cancelled, asyncio.CancelledError) if attempt.has_noticed else Release
     if not all(isinstance(leaf, expected) for leaf in leaves(error)):
-        attempt.error, attempt.context = error, copy_context()
+        attempt.error = error
+        attempt.context = copy_context()
     return error_completion(error, attempt.failure)
 
 

@@ -92,7 +92,8 @@ class Failover:
         The request has waited `queued` seconds behind others that got responses, which is no sign of a fault.
         """
         self.must_read_token = False
-        settings, call = self._settings, self.call
+        settings = self._settings
+        call = self.call
         self._deadline += max(queued, 0)
         if time.monotonic() >= self._deadline:
             raise self._final(self._error or UnreachableError("no node responded in time"))
@@ -167,11 +168,13 @@ class Failover:
         self._retry_after = max(self._retry_after, failure.retry_after)
         self._failures += 1
         is_patient = settings.uses_whole_timeout and self.call.timeout is None
-        delay, left = 0.0, self._deadline - time.monotonic()
+        delay = 0.0
+        left = self._deadline - time.monotonic()
         if failure.kind is Kind.CLUSTER_BUSY or self._failures >= len(settings.endpoints):
             delay = max(back_off(self._back_offs, left if is_patient else math.inf), self._retry_after)
             self._back_offs += 1
-            self._failures, self._retry_after = 0, 0.0
+            self._failures = 0
+            self._retry_after = 0.0
         if (self._back_offs > BACK_OFFS and not is_patient) or delay > left:
             raise self._final(self._error) from None
         return delay

@@ -102,9 +102,11 @@ class _Driver:
             except StopIteration as end:
                 return end.value
             try:
-                resume, value = work.send, self._do(action)
+                resume = work.send
+                value = self._do(action)
             except BaseException as error:
-                resume, value = work.throw, error
+                resume = work.throw
+                value = error
 
     async def _drive_async(self, work: Work[Any]) -> Any:
         resume: Callable[[Any], Any] = work.send
@@ -115,9 +117,11 @@ class _Driver:
             except StopIteration as end:
                 return end.value
             try:
-                resume, value = work.send, await self._do_async(action)
+                resume = work.send
+                value = await self._do_async(action)
             except BaseException as error:
-                resume, value = work.throw, error
+                resume = work.throw
+                value = error
 
     def _do(self, action: Send | Invoke | Together | float) -> Any:
         if isinstance(action, Send):
@@ -146,7 +150,8 @@ class _Driver:
                 output = await asyncio.get_running_loop().run_in_executor(self._threads, copy_context().run, body, key)
             return await output if inspect.isawaitable(output) else output
         if isinstance(action, Together):
-            parts, lanes = iter(action.parts), min(self._parallel, len(action.parts))
+            parts = iter(action.parts)
+            lanes = min(self._parallel, len(action.parts))
             self._threads = threads = ThreadPoolExecutor(lanes, "campanile-step")
             try:
                 # Also after a cancellation, this waits for all of them.

@@ -105,11 +105,13 @@ class Handlers:
 
 def keys_of(run: ClaimedRun) -> list[Key]:
     """The handlers that may get a run, the best first."""
-    task, workflow = Key("task", run["task"]), run.get("workflow")
+    task = Key("task", run["task"])
+    workflow = run.get("workflow")
     if not workflow:
         return [task]
     kind = "undo" if workflow.get("undo") else "step"
-    exact, by_name = Key(kind, workflow["step"], workflow["task"]), Key(kind, workflow["step"])
+    exact = Key(kind, workflow["step"], workflow["task"])
+    by_name = Key(kind, workflow["step"])
     if run["task"] != workflow["task"]:
         return [exact, task, by_name]
     # The run of a `target` step belongs to the workflow's task, whose handler does the steps that have no other.

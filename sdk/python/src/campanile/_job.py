@@ -188,7 +188,8 @@ class Job:
     async def wait_cancelled_async(self, timeout: Seconds | None = None) -> bool:
         """Like `wait_cancelled`, without blocking the event loop."""
         self._check_process()
-        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        woken = asyncio.Event()
 
         def wake() -> None:
             # The loop may have been closed.

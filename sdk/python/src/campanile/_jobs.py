@@ -127,7 +127,8 @@ class Jobs:
                 expects=NDJSON,
             )
             # Every line has a key.
-            call.is_repeatable, call.reports_refusals = True, False
+            call.is_repeatable = True
+            call.reports_refusals = False
             try:
                 answers = yield call
             except ApiError as error:
@@ -288,7 +289,8 @@ def _chunks(lines: list[bytes]) -> Iterator[dict[int, bytes]]:
     for index, line in enumerate(lines):
         if chunk and (len(chunk) == CHUNK_LINES or size + len(line) > CHUNK_BYTES):
             yield chunk
-            chunk, size = {}, 0
+            chunk = {}
+            size = 0
         chunk[index] = line
         size += len(line)
     if chunk:

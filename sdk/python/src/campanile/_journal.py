@@ -176,14 +176,17 @@ class Journal:
     def close(self) -> None:
         """Raises why the function has stopped, if it has. No thread or task that it has left can start a step."""
         self._attempt.is_replaying = False
-        stop, self.stop = self.stop, Parked()
+        stop = self.stop
+        self.stop = Parked()
         if stop is None:
             return
         note = None
         if self._unstored:
-            note, self._attempt.failure = _UNSTORED, "unknown"
+            note = _UNSTORED
+            self._attempt.failure = "unknown"
         elif isinstance(stop, PermanentError):
-            note, self._attempt.failure = _FOR_GOOD, "stopped"
+            note = _FOR_GOOD
+            self._attempt.failure = "stopped"
         if note and isinstance(stop, RetryLater):
             stop.message = f"{note}: {stop}"
         elif note and isinstance(stop, PermanentError | StepError):
@@ -367,7 +370,8 @@ class Journal:
             self._halt(OtherCode(f"{_label(step.name)} has a stored result that cannot be read: {error}"))
 
     def _store_failures(self) -> Work[None]:
-        raised, self._raised = self._raised, []
+        raised = self._raised
+        self._raised = []
         return self._store(raised)
 
     def _store(self, writes: list[tuple[CheckedStep, bytes]]) -> Work[None]:
@@ -377,7 +381,8 @@ class Journal:
             item = step.item(fields)
             if len(items) == REQUEST_STEPS or (items and size + len(item) > REQUEST_BYTES):
                 yield from self._request(b',"steps":[%b]' % b",".join(items.values()), list(items))
-                items, size = {}, 0
+                items = {}
+                size = 0
             items[step.name] = item
             size += len(item)
         if items:
@@ -415,7 +420,8 @@ class Journal:
             yield RETRY_DELAY
 
     def _refusal(self, answer: Any, refused: Sequence[str]) -> BaseException:
-        code, detail = answer.get("code"), answer.get("detail") or ""
+        code = answer.get("code")
+        detail = answer.get("detail") or ""
         if refused and not detail.startswith("step "):
             detail = f"{_label(refused[0])}: {detail}"
         if code == "lease_lost":

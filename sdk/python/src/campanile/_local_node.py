@@ -41,7 +41,8 @@ class LocalNode:
         binary = _find_binary()
         with ExitStack() as stack:
             home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="campanile-", dir=directory)))
-            port, peer_port = _reserve_port(stack), _reserve_port(stack)
+            port = _reserve_port(stack)
+            peer_port = _reserve_port(stack)
             command = [binary, "serve", "--node=1", f"--data={home}/data", f"--listen={HOST}:{port}"]
             command += [f"--peer={HOST}:{peer_port}", f"--cluster=1={HOST}:{peer_port}", *arguments]
             with (home / "log").open("wb") as log:

@@ -35,7 +35,8 @@ CLEANUP_SECONDS = 1.0
 """In a drain, the time between an async handler's `CancelledError` and the kill."""
 KEEPER_MARGIN = 0.4
 """The keeper acts this long after the worker should have. The cluster waits a second."""
-FIRST_RESTART_DELAY, LONGEST_RESTART_DELAY = 0.5, 30.0
+FIRST_RESTART_DELAY = 0.5
+LONGEST_RESTART_DELAY = 30.0
 READ_BYTES = 64 * 1024
 _KEEPER = [sys.executable, "-I", "-S", str(Path(__file__).with_name("_keeper.py"))]
 

@@ -44,7 +44,8 @@ RETRY_DELAY = 1.0
 HEARTBEAT_RETRY_DELAY = 0.25
 MIN_HEARTBEAT_TIMEOUT = 0.5
 PROGRESS_INTERVAL = 1.0
-BUSY_TICK, IDLE_TICK = 0.05, 0.2
+BUSY_TICK = 0.05
+IDLE_TICK = 0.2
 BACKLOG_CLAIMS = 2
 """After this many claims in a row that filled every slot, the next claim carries the completions that free slots."""
 GATHER_DELAY = 0.002
@@ -205,7 +206,8 @@ class Protocol:
             log.warning("a %s failed, and the worker keeps trying: %s", kind, error, exc_info=not is_expected)
 
     def _check_deadlines(self) -> None:
-        now, drain_until = time.monotonic(), self._control.drain_until
+        now = time.monotonic()
+        drain_until = self._control.drain_until
         self._completions.check_silence(now)
         for attempt in list(self._attempts.values()):
             has_progress = now >= self._progress_at and attempt.new_progress and not attempt.completion
@@ -252,7 +254,9 @@ class Protocol:
         namespace = self._sender.settings.namespace
         call = build_call(operation, "POST", "/v1/namespaces/{}/" + path, namespace, body=body, expects=("runs",))
         # A claim has an id.
-        call.is_repeatable, call.wait, call.timeout = True, wait, timeout
+        call.is_repeatable = True
+        call.wait = wait
+        call.timeout = timeout
         return call
 
     async def post_items(self, operation: str, path: str, items: list[bytes], timeout: float) -> list[Any]:
@@ -327,7 +331,8 @@ class Protocol:
         self._unanswered = self._unanswered or request
         # Completions that the claim does not carry need not wait.
         self._completions.ready.set()
-        full_claims, self._full_claims = self._full_claims, 0
+        full_claims = self._full_claims
+        self._full_claims = 0
         # A drain does not abandon a claim that carries completions.
         self._is_confirming = bool(carried)
         self._got_runs_ahead = False
@@ -446,7 +451,8 @@ class Protocol:
         # The cluster does not take back a confirmed run, and a repeated claim does not say which those are.
         held_for = run["expires_in"] if "confirm" in self._unanswered else claimed["beat_within"]
         attempt = Attempt(run, time.monotonic(), seconds(held_for), self._request_heartbeat)
-        attempt.is_confirmed, attempt.completion = False, completion
+        attempt.is_confirmed = False
+        attempt.completion = completion
         self._attempts[run["run"], run["token"]] = attempt
         self._announce_completions()
 
@@ -549,7 +555,9 @@ class Protocol:
 
     def _on_heartbeat(self, item: HeartbeatItem, result: BeatenRun, sent_at: float) -> None:
         attempt = item.attempt
-        state, reason, expires_in = result["state"], result.get("reason"), result.get("expires_in")
+        state = result["state"]
+        reason = result.get("reason")
+        expires_in = result.get("expires_in")
         if state == "refused":
             return
         if state == "lost" or not expires_in:
@@ -664,7 +672,8 @@ class Protocol:
     def _remove(self, attempt: Attempt) -> None:
         attempt.refuse_checkpoints()
         # Answers to requests that are still in flight find nothing to do.
-        attempt.completion, attempt.verdict_until = None, math.inf
+        attempt.completion = None
+        attempt.verdict_until = math.inf
         del self._attempts[attempt.run["run"], attempt.run["token"]]
         self._slot_freed.set()
 

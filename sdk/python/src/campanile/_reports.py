@@ -87,7 +87,8 @@ class Reports:
         # Error trackers group the records that have no exception by their template, so it names the task.
         task = attempt.run["task"].replace("%", "%%")
         template = template % (f"run %s ({task}, attempt %d)", "%s")
-        error, context = attempt.error, attempt.context or Context()
+        error = attempt.error
+        context = attempt.context or Context()
         # Both refer to the attempt, and such a cycle would keep the handler's variables in memory.
         attempt.error = attempt.context = None
         if not error and (attempt.has_timed_out or not attempt.has_noticed):

@@ -104,7 +104,8 @@ class Comparison:
                 raise Changed(f"{message}. Use classes with a field that tells them apart, such as kind: Literal[…]")
             self.warnings.append(message)
         if _declared(kind) is not None or (isinstance(sent, Mapping) and _declared(arrived.__class__) is not None):
-            outer, self._is_built = self._is_built, isinstance(sent, type(arrived)) or isinstance(arrived, kind)
+            outer = self._is_built
+            self._is_built = isinstance(sent, type(arrived)) or isinstance(arrived, kind)
             self._compare_classes(sent, arrived, path)
             self._compare_fields(sent, arrived, shape, path)
             self._is_built = outer
@@ -115,7 +116,8 @@ class Comparison:
                     "as plain text, make the field a str, or give it a serializer"
                 )
         elif _is_root(arrived):
-            outer, self._is_built = self._is_built, False
+            outer = self._is_built
+            self._is_built = False
             self._compare(sent, arrived.root, shape.fields.get("root", shape), path)
             self._is_built = outer
         else:
@@ -137,7 +139,8 @@ class Comparison:
 
     def _compare_classes(self, sent: Any, arrived: Any, path: str) -> None:
         if not isinstance(arrived, type(sent)) and _is_root(sent) == _is_root(arrived):
-            written, read = _declared(sent.__class__), _declared(arrived.__class__)
+            written = _declared(sent.__class__)
+            read = _declared(arrived.__class__)
             # A field that is lost gets a warning of its own.
             if written is not None and read is not None and set(written) <= set(read):
                 self.warnings.append(f"{path} is a {type(sent).__name__}, but arrives as a {type(arrived).__name__}")
@@ -147,10 +150,12 @@ class Comparison:
                     self.warnings.append(f"{path}.{name} does not reach the function, because it is private")
 
     def _compare_fields(self, sent: Any, arrived: Any, shape: Shape, path: str) -> None:
-        written, read = _declared(sent.__class__), _declared(arrived.__class__)
+        written = _declared(sent.__class__)
+        read = _declared(arrived.__class__)
         if written is not None and written is read and not _pydantic_fields(sent.__class__):
             for name in written:
-                value, other = getattr(sent, name), getattr(arrived, name)
+                value = getattr(sent, name)
+                other = getattr(arrived, name)
                 if type(value) is not type(other) or type(value) not in _SCALARS or value != other:
                     self._compare(value, other, shape.fields.get(name) or shape.items, f"{path}.{name}")
         elif _is_root(sent) or _is_root(arrived):
@@ -160,8 +165,10 @@ class Comparison:
             self._compare_aliased(sent, arrived, shape, path)
 
     def _compare_aliased(self, sent: Any, arrived: Any, shape: Shape, path: str) -> None:
-        values, others = _values(sent), _values(arrived)
-        keys, readers = _written_keys(sent.__class__), _readers(arrived.__class__)
+        values = _values(sent)
+        others = _values(arrived)
+        keys = _written_keys(sent.__class__)
+        readers = _readers(arrived.__class__)
         for name, value in values.items():
             key = keys.get(name, name)
             target = name if key in readers.get(name, ()) else _target(name, key, sent, arrived)
@@ -300,7 +307,8 @@ def _target(name: Any, key: Any, sent: Any, arrived: Any) -> Any:
     if fields is None:
         return key
     if not isinstance(sent, type(arrived)):
-        readers, keys = _readers(arrived.__class__), _written_keys(arrived.__class__)
+        readers = _readers(arrived.__class__)
+        keys = _written_keys(arrived.__class__)
         reading = [field for field in fields if key in readers.get(field, ())]
         for field in reading or [field for field in fields if key is not None and keys.get(field) == key]:
             return field

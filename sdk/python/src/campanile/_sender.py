@@ -147,7 +147,8 @@ class Sender:
         queued_at = time.monotonic()
         try:
             with pool.slots(failover.call):
-                request, response = failover.request(pool.answered_at - queued_at), None
+                request = failover.request(pool.answered_at - queued_at)
+                response = None
                 idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
                 connection = idle or pool.connection(request, self.settings)
                 try:
@@ -253,7 +254,8 @@ class AsyncSender:
         queued_at = time.monotonic()
         try:
             async with pool.slots(failover.call):
-                request, response = failover.request(pool.answered_at - queued_at), None
+                request = failover.request(pool.answered_at - queued_at)
+                response = None
                 idle = pool.idle.take(request.endpoint, failover.call.is_repeatable)
                 connection = idle or await pool.connection.open(request, self.settings)
                 try:

@@ -101,7 +101,8 @@ class Token:
     """The bearer token. A function or a file is read before the first request, and again after a 401."""
 
     def __init__(self, options: ClientOptions) -> None:
-        token, file = options.get("token"), options.get("token_file")
+        token = options.get("token")
+        file = options.get("token_file")
         if token is not None and file is not None:
             raise ValueError("give either token or token_file, not both")
         self.source: Callable[[], str] | None = None
@@ -186,7 +187,8 @@ def _parse_endpoints(given: str | Sequence[str]) -> list[Endpoint]:
         match = _ENDPOINT.fullmatch(item)
         if not match or not 1 <= int(match[3] or 1) <= 65535:
             raise ValueError(f"the endpoint {item!r} is not [http:// or https://]host[:port][/prefix]")
-        scheme, host = match[1] or "http://", match[2].lower().encode("idna").decode()
+        scheme = match[1] or "http://"
+        host = match[2].lower().encode("idna").decode()
         prefix = quote((match[4] or "").rstrip("/"), safe="/%:@!$&'()*+,;=")
         is_tls = scheme == "https://"
         default_port = 443 if is_tls else 80

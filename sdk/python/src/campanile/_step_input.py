@@ -45,21 +45,25 @@ def check_step(seed: str, step: Step[Any]) -> CheckedStep:
     _check_name(name, "a name")
     if isinstance(step, RunStep):
         body = functools.partial(step.body, *step.args)
-        key, (reader, check) = step_key(seed, name, "run", step.args), _result_of(body.func)
+        key = step_key(seed, name, "run", step.args)
+        (reader, check) = _result_of(body.func)
         return CheckedStep(name, "run", key, b"", reader, body, step.args, check)
 
     fields: dict[str, Any]
     read = _as_stored
     if isinstance(step, SleepStep):
-        kind, given = "sleep", None
+        kind = "sleep"
+        given = None
         fields = {"sleep": duration(max(seconds(step.length), 0))}
     elif isinstance(step, WaitStep):
-        kind, given = "wait", [step.prompt, step.data]
+        kind = "wait"
+        given = [step.prompt, step.data]
         timeout = None if step.timeout is None else duration(max(seconds(step.timeout), 0))
         fields = {"signal": {"prompt": step.prompt}, "timeout": timeout, "payload": step.data}
         if step.signal is not None:
             _check_name(step.signal, "the name of a signal")
-            given, fields["signal"]["name"] = [step.prompt, step.data, step.signal], step.signal
+            given = [step.prompt, step.data, step.signal]
+            fields["signal"]["name"] = step.signal
     else:
         assert isinstance(step, CallStep)
         if isinstance(step.task, str):
@@ -67,8 +71,10 @@ def check_step(seed: str, step: Step[Any]) -> CheckedStep:
         else:
             fields = {"task": step.task.name, "payload": step.task._call_payload(step.payload)}
             read = step.task.read_output
-        kind, given = "call", list(fields.values())
-    key, encoded = step_key(seed, name, kind, given), encode_json(fields)[1:-1]
+        kind = "call"
+        given = list(fields.values())
+    key = step_key(seed, name, kind, given)
+    encoded = encode_json(fields)[1:-1]
     if len(encoded) > REQUEST_BYTES:
         raise ValueError(f"its input is too large: {len(encoded)} bytes as JSON")
     return CheckedStep(name, kind, key, encoded, read, None)

@@ -107,7 +107,8 @@ class StepSender:
                     self._leader.wake()
 
     async def send_async(self, request: Send) -> Any:
-        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        woken = asyncio.Event()
         if loop not in self._loops:
             # The task belongs to no job, so that no job's cancellation reaches it.
             self._loops[loop] = deque(), Context().run(loop.create_task, self._send_waiting(loop))

@@ -43,7 +43,8 @@ def _has_set_in_model(value: Any, is_in_model: bool) -> bool:
     if isinstance(value, AbstractSet):
         return is_in_model and len(value) > 1 and not all(isinstance(member, int) for member in value)
     if hasattr(type(value), "model_fields"):
-        members, is_in_model = vars(value).values(), True
+        members = vars(value).values()
+        is_in_model = True
     elif isinstance(value, Mapping):
         members = value.values()
     elif isinstance(value, list | tuple):

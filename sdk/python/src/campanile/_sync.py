@@ -216,7 +216,9 @@ class Sync:
 
     def _report(self, written: types.TaskWritten, before: Mapping[str, Any], queue: str) -> None:
         """Logs the warnings, because the caller of `sync` does not see the response."""
-        name, labels, old_queue = written["name"], before.get("labels", {}), queue_of(before)
+        name = written["name"]
+        labels = before.get("labels", {})
+        old_queue = queue_of(before)
         if old_queue not in ("", queue) and APP_LABEL in labels and NAME_LABEL not in labels:
             self._warn(
                 "sync changes the queue of the task %r from %r to %r. If another app has a task of this name, "

@@ -194,7 +194,8 @@ class Task[P, R]:
             return self.function(*arguments, **keywords)
         given = read_signature(self.function).bind_partial(*arguments, **keywords)
         job = FakeJob(occurrence=f"direct-{random_key()}")
-        job.task, job.payload = self.name, self._payload and given.arguments.get(self._payload.name)
+        job.task = self.name
+        job.payload = self._payload and given.arguments.get(self._payload.name)
         given.arguments.setdefault(list(given.signature.parameters)[bool(self._payload)], job)
         return self.function(*given.args, **given.kwargs)
 
@@ -259,13 +260,15 @@ class Task[P, R]:
         All calls of that function have the same idempotency key. They send the job with the context variables that are
         set now, so middleware and traces see the tenant or the span of this call.
         """
-        encoded, fields = self._checked(payload), copy_options(options)
+        encoded = self._checked(payload)
+        fields = copy_options(options)
         key = key_or_random(fields.pop("idempotency_key", None))
         ttl = convert_times("duration", fields.pop("idempotency_ttl", None))
         encode_json(trigger_body(None, fields))
         fields.update(idempotency_key=key, idempotency_ttl=ttl)
         first: dict[str, Any] = {}
-        context, client = copy_context(), self._clients.client
+        context = copy_context()
+        client = self._clients.client
 
         def send() -> Run[R]:
             with self._around_one(deepcopy(encoded), fields) as (call, arguments):
@@ -442,7 +445,8 @@ class Task[P, R]:
         """The cluster reads null as no payload, so a None that is meant as a value may not arrive."""
         if payload is not None and payload is not NO_PAYLOAD:
             return payload
-        own, parameter = self.definition.get("payload"), self._payload
+        own = self.definition.get("payload")
+        parameter = self._payload
         if payload is None and parameter and parameter.annotation is not parameter.empty:
             has_default = parameter.default is not None and parameter.default is not parameter.empty
             if (own is not None or has_default) and _admits_none(self._payload_type):
@@ -494,7 +498,8 @@ class Task[P, R]:
     def _around_one(self, encoded: Any, options: Mapping[str, Any]) -> Iterator[tuple[EnqueueCall, dict[str, Any]]]:
         """Enters the middleware, and yields the arguments of `trigger`."""
         job: Any = {**options, "payload": encoded}
-        job["key"], ttl = job.pop("idempotency_key", None), job.pop("idempotency_ttl", None)
+        job["key"] = job.pop("idempotency_key", None)
+        ttl = job.pop("idempotency_ttl", None)
         with around_enqueue(self._clients._enqueue_middleware, self.name, [copy_options(job)]) as call:
             if len(call.jobs) != 1:
                 raise ValueError(f"enqueue stores one job, but its middleware has left {len(call.jobs)}")
@@ -519,7 +524,8 @@ class Task[P, R]:
 
         def job(payload: P) -> BatchJob:
             fields: BatchJob = shared.copy()
-            fields["payload"], fields["key"] = self._checked(payload), key(payload) if key else None
+            fields["payload"] = self._checked(payload)
+            fields["key"] = key(payload) if key else None
             return copy_options(fields) if chain else fields
 
         jobs = list(map(job, payloads))
@@ -621,7 +627,8 @@ def _time_left(timeout: Duration | None, started_at: float) -> float | None:
 
 def _with_digests(jobs: list[BatchJob], digests: dict[int, str]) -> Iterator[JobWithDigest]:
     """`digests` are those of the caller's jobs, by identity. Middleware may have moved, replaced or added jobs."""
-    given, in_order = set(digests.values()), list(digests.values())
+    given = set(digests.values())
+    in_order = list(digests.values())
     for index, job in enumerate(jobs):
         digest = digests.get(id(job)) or payload_digest(job)
         yield JobWithDigest(job, in_order[index] if digest not in given and len(jobs) == len(digests) else digest)

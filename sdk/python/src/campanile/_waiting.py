@@ -16,8 +16,10 @@ from ._times import Duration, seconds
 ENDED = ("succeeded", "failed", "cancelled", "timed_out", "missed")
 WAITERS = 64
 """How many callers of one client wait for runs with long polls. The others poll, so that none waits for another."""
-SHORTEST_WAIT, LONGEST_WAIT = 0.1, 30.0
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
+SHORTEST_WAIT = 0.1
+LONGEST_WAIT = 30.0
+FIRST_PAUSE = 0.05
+LONGEST_PAUSE = 2.0
 LAST_ANSWER = 3.0
 """How long a node has to answer once the wait's timeout has passed."""
 
@@ -30,10 +32,13 @@ class Waiting:
 
     def for_run(self, id: str, timeout: Duration | None) -> Calls[types.RunView]:
         deadline = math.inf if timeout is None else time.monotonic() + seconds(timeout)
-        pause, longest, failures = FIRST_PAUSE, LONGEST_WAIT, 0
+        pause = FIRST_PAUSE
+        longest = LONGEST_WAIT
+        failures = 0
         while True:
             asked_at = time.monotonic()
-            next_at, left = asked_at + pause, deadline - asked_at
+            next_at = asked_at + pause
+            left = deadline - asked_at
             waits = longest >= SHORTEST_WAIT and left > 0 and self._waiters.acquire(blocking=False)
             try:
                 run: types.RunView = yield self._poll(id, min(left, longest) if waits else None, left)
@@ -52,7 +57,8 @@ class Waiting:
                     log.warning("cannot read run %s, and the wait for it continues: %s", id, failure.error)
                 next_at = max(next_at, now + failure.retry_after)
             else:
-                failures, self._has_logged_outage = 0, False
+                failures = 0
+                self._has_logged_outage = False
                 if run["state"] in ENDED:
                     return run
                 if time.monotonic() >= deadline:
@@ -64,7 +70,8 @@ class Waiting:
             pause = min(pause * 1.5, LONGEST_PAUSE)
 
     def _poll(self, id: str, wait: float | None, left: float) -> Call:
-        path, namespace = "/v1/namespaces/{}/runs/{}", self._settings.namespace
+        path = "/v1/namespaces/{}/runs/{}"
+        namespace = self._settings.namespace
         call = build_call("get_run", "GET", path, namespace, id, query={"wait": wait}, expects=("state",))
         call.timeout = min(self._settings.timeout, max(left - call.wait, 0) + LAST_ANSWER)
         call.is_retried_by_caller = True

@@ -22,7 +22,8 @@ export class Turns {
         signal?.removeEventListener('abort', giveUp);
         resolve(hasTurn);
       };
-      const [grant, giveUp] = [() => end(true), () => end(false)];
+      const grant = () => end(true);
+      const giveUp = () => end(false);
       const timer = limitMs === undefined ? undefined : setTimeout(giveUp, limitMs);
       signal?.addEventListener('abort', giveUp);
       this.#waiting.add(grant);

@@ -111,7 +111,8 @@ export class LogSender {
   }
 
   async #send(): Promise<void> {
-    [this.#isSending, this.#dueAt] = [true, Infinity];
+    this.#isSending = true;
+    this.#dueAt = Infinity;
     try {
       await this.#sendItems(this.#nextItems());
       this.#hasFailed = false;

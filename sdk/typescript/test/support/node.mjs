@@ -64,7 +64,8 @@ export async function startNode({ binary = BINARY, secure = false, nodes = 1 } =
     rmSync(directory, { recursive: true, maxRetries: 5 });
   };
   const { endpoints, keys } = await new Promise((resolve, reject) => {
-    let [output, errors] = ['', ''];
+    let output = '';
+    let errors = '';
     child.stdout.on('data', (chunk) => (output += chunk).endsWith('}\n') && resolve(JSON.parse(output)));
     child.stderr.on('data', (chunk) => (errors += chunk));
     child.on('error', reject).on('close', () => reject(new Error(`the node did not start: ${errors}`)));

@@ -29,7 +29,8 @@ def close_connections(job: Job) -> Iterator[None]:
         yield
         return
     # This is what `async with ThreadSensitiveContext()` does for an ASGI request, but middleware cannot await.
-    context, thread = ThreadSensitiveContext(), _JobThread()
+    context = ThreadSensitiveContext()
+    thread = _JobThread()
     SyncToAsync.context_to_thread_executor[context] = thread
     previous = SyncToAsync.thread_sensitive_context.set(context)
     try:

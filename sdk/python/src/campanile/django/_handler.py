@@ -139,7 +139,8 @@ class _Attempt:
         is_success = self._result.status == TaskResultStatus.SUCCESSFUL
         # After the last attempt, a dropped failure is a failure all the same.
         if may_be_dropped and (is_success or not self._job.is_last_attempt):
-            context, expected = copy_context(), "succeeded" if is_success else "failed"
+            context = copy_context()
+            expected = "succeeded" if is_success else "failed"
             attempt.on_accepted = lambda state: context.run(self._send_if, expected, state)
         else:
             self._send_finished()
