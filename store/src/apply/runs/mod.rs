@@ -94,6 +94,26 @@ impl RunInput {
         flow.filter(|flow| *flow != RunPolicy::default())
     }
 
+    /// Returns what a new run stores about its policy. With the default policy and no cause, it stores nothing.
+    fn policy_state(&self, task: &TaskState, mut flow: RunPolicy) -> Option<RunPolicyState> {
+        if flow == RunPolicy::default() && self.caused_by.is_none() {
+            return None;
+        }
+        flow.priority = if flow.is_ordered() { 0 } else { self.details.priority.unwrap_or(flow.priority) };
+        let parts = makes_parts(&flow).then(|| Box::new(Parts { fair: self.fair_key().cloned(), ..Parts::default() }));
+        Some(RunPolicyState {
+            flow,
+            namespace: task.namespace.clone(),
+            caused_by: self.caused_by,
+            parts: Trailing(parts),
+            ..RunPolicyState::default()
+        })
+    }
+
+    fn fair_key(&self) -> Option<&String> {
+        self.carried.as_ref()?.fair.as_ref()
+    }
+
     /// Returns the run's own labels, with those that its task gives to all its runs.
     pub fn labels_for(&self, task: &TaskState) -> Labels {
         task.details.run_labels.clone().into_iter().chain(self.details.labels.clone()).collect()
@@ -105,6 +125,11 @@ impl RunInput {
         let is_step = inherited.is_some_and(|inherited| inherited.step.is_some());
         !is_step && self.call.is_none() && !self.workflow.chain.only_undoes
     }
+}
+
+/// Returns whether a run with this policy is a parent, whose parts do the work.
+fn makes_parts(policy: &RunPolicy) -> bool {
+    matches!(policy.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)))
 }
 
 const MAX_STARTERS: usize = 16;
@@ -120,71 +145,19 @@ impl Apply<'_> {
         is_buffered: bool,
         input: &RunInput,
     ) -> StoreResult<RunReply> {
-        let mut flow = input.policy_for(task).unwrap_or_default();
-        flow.dedup = self.dedup_of(task, input)?;
-        if let Some(call) = &input.call {
-            self.borrow_permit(call.link.run, &mut flow)?;
-        }
-        let is_workflow = flow.is_workflow;
-        let dedup = flow.dedup.clone();
-        let is_parent = matches!(flow.fan, Some(FanOut::Whole { .. } | FanOut::Each(_)));
-        let fair = input.carried.as_ref().and_then(|carried| carried.fair.clone());
-        let has_flow = flow != RunPolicy::default() || input.caused_by.is_some();
-        flow.priority = if flow.is_ordered() { 0 } else { input.details.priority.unwrap_or(flow.priority) };
-        let flow = has_flow.then(|| {
-            let namespace = task.namespace.clone();
-            let caused_by = input.caused_by;
-            let parts = is_parent.then(|| Box::new(Parts { fair: fair.clone(), ..Parts::default() }));
-            RunPolicyState { flow, namespace, caused_by, parts: Trailing(parts), ..RunPolicyState::default() }
-        });
-        // A parent is never queued. Its parts are, so workers must be able to find the queue.
-        let mut route = task.route.clone().filter(|_| !is_parent && !is_workflow);
-        if let Some(route) = task.route.as_ref().filter(|_| is_parent) {
-            self.ensure_queue(route);
-        }
-        if let (Some(route), Some(fair)) = (&mut route, &fair) {
-            route.share = FairnessBucket::of(fair);
-        }
-        if let (Some(route), Some(priority)) = (&mut route, input.details.priority) {
-            route.priority = priority;
-        }
+        let policy = self.policy_of_new_run(task, input)?;
+        let is_workflow = policy.is_workflow;
+        let dedup = policy.dedup.clone();
+        let route = self.route_of_new_run(task, input, &policy);
+        let flow = input.policy_state(task, policy);
         let version = input.version.as_ref().map_or(task.version, |(version, _)| *version);
         let payload = input.payload.as_ref();
         let new = NewRun { id: input.id, task: task.id, version, scheduled_at, due_at, origin, route, payload, flow };
-        let run = self.new_run(new);
-        let is_counted = self.level().has(Rule::Jobs) && !(task.one_shot && origin == Origin::Schedule);
-        let starters = self.starters_of(input);
-        let occurrence = match input.details.occurrence {
-            None if origin == Origin::Schedule => task.details.occurrence.take().map(|id| *id),
-            derived => derived,
-        };
-        let may_delay = if is_buffered { self.backfill_delay(task)? } else { 0 };
-        let RunDetails { turn, has_tagged_id, .. } = *run.details;
-        let mut details = Marked(RunDetails {
-            is_counted,
-            turn,
-            starters,
-            occurrence,
-            may_delay,
-            has_tagged_id,
-            labels: input.labels_for(task),
-            ..input.details.clone()
-        });
-        task.details.work.take().into_iter().for_each(|work| details.resend(&work));
-        if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
-            // The task may be from before level 17.
-            self.set_backup_task(task.id, true);
-        }
-        if let Some(call) = &input.call {
-            details.called_by = Some(Box::new(call.link.clone()));
-        }
-        let mut run = Run { retry_of: input.retry_of, details, ..run };
-        self.join_journal(&mut run)?;
-        self.join_set(&run, &task.namespace)?;
-        schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
-        if run.counts_while_live() {
-            self.update_task_counts(task.id, |counts| counts.live += 1)?;
-        }
+        let mut run = self.new_run(new);
+        run.retry_of = input.retry_of;
+        run.details = Marked(self.details_of_new_run(task, input, &run, is_buffered)?);
+
+        self.index_new_run(task, &mut run)?;
         if is_workflow {
             self.create_workflow_run(&run, task, &input.workflow)?;
         }
@@ -199,6 +172,7 @@ impl Apply<'_> {
         }
         self.record_fired(task, &run);
         self.retain_version(task, version)?;
+
         if is_buffered {
             self.arm_deadline(&run);
             self.emit_run_changed(&run);
@@ -208,6 +182,86 @@ impl Apply<'_> {
             self.start_attempt_of(Some(task), run, token)?;
         }
         Ok(started)
+    }
+
+    /// Returns the policy of a new run, with its `dedup` key and the permit that its caller lends it.
+    fn policy_of_new_run(&self, task: &TaskState, input: &RunInput) -> StoreResult<RunPolicy> {
+        let mut policy = input.policy_for(task).unwrap_or_default();
+        policy.dedup = self.dedup_of(task, input)?;
+        if let Some(call) = &input.call {
+            self.borrow_permit(call.link.run, &mut policy)?;
+        }
+        Ok(policy)
+    }
+
+    /// Returns where a new run is queued, if workers execute it.
+    fn route_of_new_run(&mut self, task: &TaskState, input: &RunInput, policy: &RunPolicy) -> Option<QueueBinding> {
+        let route = task.route.as_ref()?;
+        if makes_parts(policy) {
+            // A parent is never queued. Its parts are, so workers must be able to find the queue.
+            self.ensure_queue(route);
+            return None;
+        }
+        if policy.is_workflow {
+            return None;
+        }
+        let mut route = route.clone();
+        if let Some(fair) = input.fair_key() {
+            route.share = FairnessBucket::of(fair);
+        }
+        if let Some(priority) = input.details.priority {
+            route.priority = priority;
+        }
+        Some(route)
+    }
+
+    /// Returns the details of a new run. Takes from the task what it has kept for its next run.
+    fn details_of_new_run(
+        &self,
+        task: &mut TaskState,
+        input: &RunInput,
+        run: &Run,
+        is_buffered: bool,
+    ) -> StoreResult<RunDetails> {
+        let is_counted = self.level().has(Rule::Jobs) && !(task.one_shot && run.origin == Origin::Schedule);
+        let starters = self.starters_of(input);
+        let occurrence = match input.details.occurrence {
+            None if run.origin == Origin::Schedule => task.details.occurrence.take().map(|id| *id),
+            derived => derived,
+        };
+        let may_delay = if is_buffered { self.backfill_delay(task)? } else { 0 };
+        let mut details = RunDetails {
+            is_counted,
+            turn: run.details.turn,
+            starters,
+            occurrence,
+            may_delay,
+            has_tagged_id: run.details.has_tagged_id,
+            labels: input.labels_for(task),
+            ..input.details.clone()
+        };
+        if let Some(work) = task.details.work.take() {
+            details.resend(&work);
+        }
+        if let Some(call) = &input.call {
+            details.called_by = Some(Box::new(call.link.clone()));
+        }
+        Ok(details)
+    }
+
+    /// Adds a new run to its journal, its set, the index of labels and its task's counts.
+    fn index_new_run(&mut self, task: &TaskState, run: &mut Run) -> StoreResult<()> {
+        if task.route.as_ref().is_some_and(|route| route.queue == BACKUP_QUEUE) && task.status != TaskStatus::Deleted {
+            // The task may be from before level 17.
+            self.set_backup_task(task.id, true);
+        }
+        self.join_journal(run)?;
+        self.join_set(run, &task.namespace)?;
+        schema::put_run_labels(self.overlay, &task.namespace, run.id, &run.details.labels);
+        if run.counts_while_live() {
+            self.update_task_counts(task.id, |counts| counts.live += 1)?;
+        }
+        Ok(())
     }
 
     /// Returns the [`RunDetails::starters`] of a new run: the first, and the latest of the others.
