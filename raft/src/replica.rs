@@ -4,7 +4,7 @@ mod startup;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::api::NodeLoad;
@@ -12,39 +12,26 @@ use campanile_model::{Command, NodeId, Partition, Reply, RunId, WorkerName};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
 use campanile_store::{Effect, Effects, Store};
-use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver;
-use rand::RngExt;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
-use crate::bootstrap::Bootstrap;
-use crate::clock_guard::ClockGuard;
 use crate::cluster_id::ClusterId;
 use crate::compaction;
 use crate::config::ReplicaConfig;
 use crate::effects::{EffectStream, Publisher};
 use crate::error::{MembershipError, ProposeError, ReadError, StartError};
-use crate::heartbeat::{self, Heartbeats};
-use crate::identity::{Build, DiskContents, Identity};
-use crate::leaderless::LeaderlessTimer;
 use crate::leadership::{self, Leadership};
 use crate::levels::Levels;
 use crate::liveness::PeerStatus;
-use crate::membership::{self, Members};
 use crate::metrics::Metrics;
 use crate::network::client::{Peers, Traffic};
 use crate::network::wire::{self, Capacity, MembersRequest, RunQuery, RunQueryReply, RunQueryRequest};
 use crate::peer_server;
-use crate::probes::Probes;
-use crate::proposer::{self, Lane, Prepare, Proposer};
-use crate::read_index::{self, Reads};
+use crate::proposer::{Lane, Prepare};
 use crate::running::Components;
-use crate::self_check::{self, SelfCheck};
 use crate::start_check::KnownNodes;
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::Status;
-use startup::{check, open, raft_config};
 
 /// The timeout of a run query to another node, in addition to the query's own wait.
 const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,7 +76,7 @@ impl Replica {
         prepare: Arc<dyn Prepare>,
         clock: Clock,
     ) -> Result<Self, StartError> {
-        check(&config)?;
+        startup::check(&config)?;
         if let Some(tls) = &config.tls {
             tls.set_node(config.node.0);
         }
@@ -99,41 +86,8 @@ impl Replica {
         let listener = listener.map_err(|source| StartError::Listen { address: config.peer_listen.clone(), source })?;
         let peer_addr = listener.local_addr()?;
 
-        let build =
-            Build { partition: config.partition, levels: Levels::new(config.max_level), tls: config.tls.clone() };
-        crate::damage::before_start(&disk, &config, &build, &supervisor).await?;
-        let opened = {
-            let disk = disk.clone();
-            let metrics = metrics.clone();
-            let supervisor = supervisor.clone();
-            let build = build.clone();
-            let cache_bytes = config.limits.log_cache_bytes;
-            seam::run_blocking(move || open(disk, &build, cache_bytes, metrics, supervisor)).await?
-        };
-        let (log, store) = opened?;
-        let on_error = supervisor.clone();
-        store.on_failed_read(move |error| on_error.raise(format!("reading the state: {error}")));
-        let contents = DiskContents {
-            log: (!log.is_empty()).then(|| log.last_index().unwrap_or(0)),
-            state: store.last_applied()?.1.is_some(),
-        };
-        let levels = build.levels.clone();
-        let level = match store.level() {
-            level if level.is_unreleased() => Err(campanile_store::StoreError::UnreleasedLevel(level).into()),
-            level => levels.update(level).map_err(StartError::from),
-        };
-        let identity = level.and_then(|()| Identity::open(disk, config.node, build, contents));
-        let identity = identity.and_then(|identity| match log.owner(config.node)? {
-            owner if owner == config.node => Ok(identity),
-            found => Err(StartError::OtherLog { found, configured: config.node }),
-        });
-        let identity = identity.and_then(|identity| match (store.last_applied()?.0, log.purged_index()) {
-            (found, purged) if found < purged => Err(StartError::StateLost { found, purged }),
-            _ => Ok(identity),
-        });
-        // A failed start ends the components that are already running. That is not their failure.
-        let identity = identity.inspect_err(|_| supervisor.begin_shutdown())?;
-
+        let (identity, log, store) = startup::open_storage(&config, disk, &metrics, &supervisor).await?;
+        let levels = identity.levels().clone();
         if let Some(why) = levels.why_data_waits() {
             tracing::warn!("{why}");
         }
@@ -144,161 +98,32 @@ impl Replica {
         let machine = machine.inspect_err(|_| supervisor.begin_shutdown())?;
         let position = machine.position();
         let peers = Peers::new(identity.clone(), metrics.clone(), config.timing, log.election_timeout());
-        let raft_config = Arc::new(raft_config(&config)?);
+        let raft_config = Arc::new(startup::raft_config(&config)?);
         let raft = Raft::new(config.node.0, raft_config, peers.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
 
         let (stop, stopping) = watch::channel(false);
         let (running_sender, running) = watch::channel(());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        let watching = leadership::run(raft.clone(), position.clone(), levels.clone(), leadership_sender);
-        supervisor.start("leadership", watching);
-        let remeasure = config.timing.beat * heartbeat::REMEASURE_INTERVALS;
-        let clock_guard = ClockGuard::new(clock.clone(), config.max_clock_skew, remeasure);
-        let leaderless = LeaderlessTimer::new(clock.clone(), config.timing.election_max);
-        let deps = proposer::Deps {
-            identity: identity.clone(),
-            raft: raft.clone(),
-            store: store.clone(),
-            prepare,
-            peers: peers.clone(),
-            leadership: leadership.clone(),
-            clock_guard: clock_guard.clone(),
-            clock: clock.clone(),
-            leaderless: leaderless.clone(),
-            limits: config.limits,
-            levels: levels.clone(),
-            metrics: metrics.clone(),
-            stopping: stopping.clone(),
-            supervisor: supervisor.clone(),
-        };
-        let proposer = Proposer::start(deps, running_sender.clone());
-        let deps = read_index::Deps {
-            raft: raft.clone(),
-            peers: peers.clone(),
-            leadership: leadership.clone(),
-            position: position.clone(),
-            levels: levels.clone(),
-            clock: clock.clone(),
-            leaderless: leaderless.clone(),
-            metrics: metrics.clone(),
-            stopping: stopping.clone(),
-        };
-        let reads = Reads::start(deps, &supervisor);
-        let heartbeats = Heartbeats::new(heartbeat::Deps {
-            node: config.node,
-            incarnation: seam::rng().random_range(1..u64::MAX),
-            raft: raft.clone(),
-            peers: peers.clone(),
-            leadership: leadership.clone(),
-            position: position.clone(),
-            clock: clock.clone(),
-            timing: config.timing,
-            levels: levels.clone(),
-            max_clock_skew: config.max_clock_skew,
-            clock_guard,
-            leaderless,
-            applied_until: store.view().time(),
-        });
-        let bootstrap = Bootstrap::new(
-            identity.clone(),
-            config.clone(),
-            raft.clone(),
-            log.clone(),
-            peers.clone(),
-            clock.clone(),
-            supervisor.clone(),
-        );
-        let members = Members::new(membership::Deps {
-            identity: identity.clone(),
-            raft: raft.clone(),
-            peers: peers.clone(),
-            heartbeats: heartbeats.clone(),
-            leadership: leadership.clone(),
-            store: store.clone(),
-            proposer: proposer.clone(),
-        });
+        supervisor.start("leadership", leadership::run(raft.clone(), position.clone(), levels, leadership_sender));
         let known = KnownNodes::new(&position.borrow().membership, &config.cluster);
-        let self_check = SelfCheck::new(self_check::Deps {
-            identity: identity.clone(),
-            members_at_start: known.members.clone(),
-            raft: raft.clone(),
-            log: log.clone(),
-            store: store.clone(),
-            peers: peers.clone(),
-            heartbeats: heartbeats.clone(),
-            leadership: leadership.clone(),
-            clock: clock.clone(),
-            supervisor: supervisor.clone(),
-        });
-        known.look_up(&identity).await;
-        let (cluster, log_check) =
-            futures::future::join(known.check_cluster(&identity, &peers), self_check.check()).await;
-        let refusal = match log_check.and(cluster) {
-            Ok(refusal) => refusal,
-            Err(error) => {
-                // No peer call has been served yet.
-                supervisor.begin_shutdown();
-                stop.send_replace(true);
-                drop(raft.shutdown().await);
-                return Err(error);
-            }
-        };
-        supervisor.start("heartbeats", heartbeats.clone().run(stopping.clone()));
-        supervisor.spawn("catch-up", heartbeats.clone().catch_up(reads.clone(), stopping.clone()));
-        let bootstrapping = bootstrap.clone().run(stopping.clone());
-        let mut stopped = stopping.clone();
-        supervisor.start("bootstrap", async move {
-            // Returns when the node belongs to a cluster.
-            bootstrapping.await;
-            drop(stopped.wait_for(|stopping| *stopping).await);
-        });
-        let probes = Probes::new(identity.clone(), raft.clone(), heartbeats.clone(), config.timing, supervisor.clone());
-        let probes = Arc::new(probes);
-        let checks =
-            futures::future::join(self_check.clone().run(stopping.clone()), probes.clone().run(stopping.clone()));
-        supervisor.start("self-check", checks.map(drop));
-        supervisor.start("membership", members.clone().finish_changes(stopping.clone()));
-        let compaction = compaction::run(
-            raft.clone(),
-            log.clone(),
-            identity.clone(),
-            config.snapshots,
-            clock.clone(),
-            metrics.clone(),
-            stopping.clone(),
-        );
-        let on_error = supervisor.clone();
-        supervisor.start("log-compaction", async move {
-            if let Err(error) = compaction.await {
-                on_error.raise(format!("identity file: {error}"));
-            }
-        });
-        supervisor.start("raft-monitor", watch_core(raft.clone(), supervisor.clone(), stopping.clone()));
-        let node = Arc::new(Components {
+        let base = startup::Base {
             identity,
             log,
             store,
             raft,
-            proposer,
-            reads,
-            heartbeats,
-            members,
-            bootstrap,
-            self_check,
-            probes,
-            foreign_caller: watch::Sender::default(),
-            clock,
-            auth_enabled: config.asks_callers,
-            keep_alive: config.timing.keep_alive,
             peers,
+            position,
+            leadership: leadership.clone(),
+            stopping: stopping.clone(),
+            clock,
             metrics,
             supervisor,
-            receiving: Semaphore::new(1),
-            run_query_handler: OnceLock::new(),
-            end_claim_handler: OnceLock::new(),
-            load: watch::Sender::default(),
-        });
+        };
+        let node = Arc::new(base.into_components(&config, prepare, &known, running_sender.clone()));
+
+        let refusal = startup::check_with_peers(&node, &known, &stop).await?;
+        startup::start_tasks(&node, &config, &stopping);
         let server = peer_server::serve(listener, node.clone(), stopping);
         node.supervisor.start("peer-server", async move {
             server.await;
@@ -644,25 +469,4 @@ impl Replica {
             publisher.close();
         }
     }
-}
-
-/// Stops the node when openraft stops, which it does permanently on its first storage error.
-///
-/// Watches the server metrics, which change only with the leader and the members, and close when openraft ends. The
-/// full metrics change with every tick, eighty times a second.
-async fn watch_core(raft: Raft, supervisor: Supervisor, mut stopping: watch::Receiver<bool>) {
-    let mut metrics = raft.server_metrics();
-    let ended = async { while metrics.changed().await.is_ok() {} };
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|stopping| *stopping) => return,
-        () = ended => {}
-    }
-    // openraft publishes the reason before it ends.
-    let metrics = raft.metrics();
-    let state = metrics.borrow_watched().running_state.clone();
-    supervisor.raise(match state {
-        Err(error) => format!("raft: {error}"),
-        Ok(()) => "raft has stopped".into(),
-    });
 }
