@@ -68,7 +68,8 @@ pub(super) struct Apply<'a> {
 
 impl<'a> Apply<'a> {
     pub fn new(
-        (base, partition): (&'a dyn Read, Partition),
+        base: &'a dyn Read,
+        partition: Partition,
         overlay: &'a mut Overlay,
         cached: &'a mut StateCache,
         effects: &'a mut Vec<Effect>,

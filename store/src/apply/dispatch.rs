@@ -58,7 +58,7 @@ impl<'a> Apply<'a> {
             Command::PutCalendar { namespace, name, calendar } => self.put_calendar(namespace, name, calendar),
             Command::DeleteCalendar { namespace, name } => self.delete_calendar(namespace, name),
             Command::RearmTasks { namespace, calendar, revision, items, after } => {
-                self.rearm_tasks((namespace, calendar), *revision, items, *after)
+                self.rearm_tasks(namespace, calendar, *revision, items, *after)
             }
             Command::StartBackfill(start) => self.start_backfill(start),
             Command::CancelBackfill { task, id } => self.cancel_backfill(task, *id),

@@ -159,10 +159,12 @@ impl StateCache {
 
 /// Returns the reply that a command would get as the next entry after a view. Changes nothing.
 pub fn dry_run(view: &crate::View, command: &campanile_model::Command) -> StoreResult<Reply> {
-    let state = (view.read(), view.partition());
-    let mut cached = StateCache::load(state.0, state.1)?;
+    let read = view.read();
+    let partition = view.partition();
+    let mut cached = StateCache::load(read, partition)?;
     let mut overlay = Overlay::new(view.level());
-    Apply::new(state, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time()).command(command)
+    Apply::new(read, partition, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time())
+        .command(command)
 }
 
 impl PendingBatch {
@@ -206,7 +208,7 @@ impl Applier {
         batch.applied = Some(index);
         batch.cached.globals.time = entry.time;
         let PendingBatch { database, recent, cached, overlay, effects, .. } = batch;
-        let mut apply = Apply::new((recent, database.partition), overlay, cached, effects, index, entry.time);
+        let mut apply = Apply::new(recent, database.partition, overlay, cached, effects, index, entry.time);
         #[cfg(madsim)]
         campanile_seam::sim::begin_entry(index);
         apply.record_outage(before)?;

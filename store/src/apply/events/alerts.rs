@@ -162,7 +162,7 @@ impl Apply<'_> {
         let kind = if notification.is_resolved { OwnEventType::AlertResolved } else { OwnEventType::AlertFiring };
         let data = OwnEventData::Alert(AlertMessage::new((namespace, name), &rule.spec, &notification));
         if self.check_namespace_open(namespace).is_ok() {
-            self.announce(namespace, kind, (name, None), None, &data);
+            self.announce(namespace, kind, name, None, None, &data);
         }
         let Some(receiver) = &rule.spec.notify else { return Ok(()) };
         if let AlertSubject::Task(task) = &notification.alert.subject

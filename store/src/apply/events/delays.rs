@@ -26,7 +26,8 @@ impl Apply<'_> {
     pub(super) fn delay_match(
         &mut self,
         task: &mut TaskState,
-        (number, stored): (u64, &StoredEvent),
+        number: u64,
+        stored: &StoredEvent,
         mut delay: Delay,
         earliest: Timestamp,
     ) -> StoreResult<()> {
@@ -46,7 +47,7 @@ impl Apply<'_> {
         }
         if !self.has_room_to_wait(namespace) {
             let detail = "the namespace has reached its quota of pending events";
-            return self.leave_unfired(task, (number, stored), (Reason::Rejected, detail), false);
+            return self.leave_unfired(task, number, stored, Reason::Rejected, detail, false);
         }
         let latest = delay.max_wait.map(|max| delay.first_at.unwrap_or(stored.accepted_at).saturating_add(max));
         let due_at = stored.accepted_at.saturating_add(delay.wait).min(latest.unwrap_or(Timestamp::LAST));
@@ -75,7 +76,7 @@ impl Apply<'_> {
                 Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) },
             )?;
         }
-        self.set_match_interests(namespace, (MatchState::Delayed, id), &delay.waits, true)?;
+        self.set_match_interests(namespace, MatchState::Delayed, id, &delay.waits, true)?;
         let inbox = self.inbox_mut(namespace);
         inbox.pending += 1;
         inbox.next_due = inbox.next_due.into_iter().chain([id.at]).min();
@@ -143,7 +144,7 @@ impl Apply<'_> {
         {
             schema::set_debounced(self.overlay, key, id.task, debounce, None);
         }
-        self.set_match_interests(namespace, (MatchState::Delayed, id), &delay.waits, false)?;
+        self.set_match_interests(namespace, MatchState::Delayed, id, &delay.waits, false)?;
         let Some((unless, value)) = &delay.unless else { return Ok(()) };
         let wait = Wait { key: Some(*value), from: id.event + 1, waiter: Waiter::Delayed(id) };
         let listener = ListenerId::of(unless);
@@ -180,12 +181,11 @@ impl Apply<'_> {
             } else if let Some(mut task) = self.undeleted_task(id.task)? {
                 sometimes!(DelayedMatchFired);
                 end_pending(&mut task);
-                let event = (id.event, &delayed.event);
                 if task.status == TaskStatus::Paused || delayed.delay.is_paused {
-                    self.leave_unfired(&mut task, event, (Reason::Paused, ""), true)?;
+                    self.leave_unfired(&mut task, id.event, &delayed.event, Reason::Paused, "", true)?;
                 } else {
                     let events_from = if delayed.delay.waits.is_empty() { inbox.cursor.event } else { id.event + 1 };
-                    self.fire_or_record(&mut task, event, id.at, events_from)?;
+                    self.fire_or_record(&mut task, id.event, &delayed.event, id.at, events_from)?;
                 }
                 self.save_task(&task);
             }

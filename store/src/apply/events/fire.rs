@@ -23,7 +23,8 @@ impl Apply<'_> {
     pub(super) fn apply_match(
         &mut self,
         task: TaskId,
-        (number, stored): (u64, &StoredEvent),
+        number: u64,
+        stored: &StoredEvent,
         matched: &Match,
         tasks: &[TaskId],
     ) -> ApplyResult<()> {
@@ -32,24 +33,25 @@ impl Apply<'_> {
         let is_paused = task.status == TaskStatus::Paused || (paused_from..paused_until).contains(&number);
         match (matched, self.follow_chain(task.id, stored, tasks)) {
             (Match::Error(error), _) => {
-                self.leave_unfired(&mut task, (number, stored), (Reason::FilterError, error), false)?
+                self.leave_unfired(&mut task, number, stored, Reason::FilterError, error, false)?
             }
             (Match::Withdrawn(by), _) => self.record_unfired(&mut task, stored, Reason::Withdrawn, by),
             // A replay must know whether a later event has withdrawn the match.
             (Match::Delay(delay), Ok(stored)) if !is_paused || self.level().has(Rule::KeptMatches) => {
                 self.delay_match(
                     &mut task,
-                    (number, &stored),
+                    number,
+                    &stored,
                     Delay { is_paused, ..Delay::clone(delay) },
                     Timestamp::MIN,
                 )?;
             }
-            _ if is_paused => self.leave_unfired(&mut task, (number, stored), (Reason::Paused, ""), false)?,
-            (_, Err(why)) => self.leave_unfired(&mut task, (number, stored), (Reason::ChainTooDeep, &why), false)?,
+            _ if is_paused => self.leave_unfired(&mut task, number, stored, Reason::Paused, "", false)?,
+            (_, Err(why)) => self.leave_unfired(&mut task, number, stored, Reason::ChainTooDeep, &why, false)?,
             (_, Ok(stored)) if stored.may_wait && !self.has_room_for_match(&task.namespace) => {
-                self.wait_for_room(&mut task, (number, &stored))?;
+                self.wait_for_room(&mut task, number, &stored)?;
             }
-            (_, Ok(stored)) => self.fire_or_record(&mut task, (number, &stored), stored.accepted_at, number + 1)?,
+            (_, Ok(stored)) => self.fire_or_record(&mut task, number, &stored, stored.accepted_at, number + 1)?,
         }
         self.save_task(&task);
         Ok(())
@@ -76,14 +78,13 @@ impl Apply<'_> {
     pub(super) fn fire_or_record(
         &mut self,
         task: &mut TaskState,
-        (number, stored): (u64, &StoredEvent),
+        number: u64,
+        stored: &StoredEvent,
         due_at: Timestamp,
         events_from: u64,
     ) -> ApplyResult<()> {
-        match self.fire_event(task, (number, stored), due_at, events_from)? {
-            Some((Reason::Rejected, why)) => {
-                self.leave_unfired(task, (number, stored), (Reason::Rejected, &why), true)?
-            }
+        match self.fire_event(task, number, stored, due_at, events_from)? {
+            Some((Reason::Rejected, why)) => self.leave_unfired(task, number, stored, Reason::Rejected, &why, true)?,
             Some((reason, why)) => self.record_unfired(task, stored, reason, &why),
             None => {}
         }
@@ -95,7 +96,8 @@ impl Apply<'_> {
     pub(super) fn fire_event(
         &mut self,
         task: &mut TaskState,
-        (number, stored): (u64, &StoredEvent),
+        number: u64,
+        stored: &StoredEvent,
         due_at: Timestamp,
         events_from: u64,
     ) -> ApplyResult<Option<(Reason, String)>> {

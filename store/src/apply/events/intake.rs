@@ -96,7 +96,7 @@ impl Apply<'_> {
             if let Some(tasks) = candidates.and_then(|candidates| plain_matches(candidates, number, &stored)) {
                 sometimes!(EventFiredAtIntake, !tasks.is_empty());
                 self.inbox_mut(namespace).cursor.event += 1;
-                tasks.into_iter().try_for_each(|task| self.apply_match(task, (number, &stored), &Match::Fire, &[]))?;
+                tasks.into_iter().try_for_each(|task| self.apply_match(task, number, &stored, &Match::Fire, &[]))?;
             }
         }
         Ok(results)

@@ -19,7 +19,8 @@ impl Apply<'_> {
     pub(super) fn set_match_interests(
         &mut self,
         namespace: &str,
-        (state, id): (MatchState, MatchId),
+        state: MatchState,
+        id: MatchId,
         waits: &[EventWait],
         is_interested: bool,
     ) -> StoreResult<()> {
@@ -31,25 +32,20 @@ impl Apply<'_> {
         })
     }
 
-    fn add_kept(&mut self, namespace: &str, (state, id): (MatchState, MatchId), kept: &KeptMatch) -> StoreResult<()> {
+    fn add_kept(&mut self, namespace: &str, state: MatchState, id: MatchId, kept: &KeptMatch) -> StoreResult<()> {
         Matches(self.inbox_key(namespace), state).set(self.overlay, id, Some(kept));
         let inbox = self.inbox_mut(namespace);
         inbox.pending += u64::from(state == Waiting);
         if state == Waiting { &mut inbox.waiting } else { &mut inbox.unfired }.add(id.at);
-        self.set_match_interests(namespace, (state, id), &kept.waits, true)
+        self.set_match_interests(namespace, state, id, &kept.waits, true)
     }
 
-    fn remove_kept(
-        &mut self,
-        namespace: &str,
-        (state, id): (MatchState, MatchId),
-        kept: &KeptMatch,
-    ) -> StoreResult<()> {
+    fn remove_kept(&mut self, namespace: &str, state: MatchState, id: MatchId, kept: &KeptMatch) -> StoreResult<()> {
         Matches(self.inbox_key(namespace), state).set::<KeptMatch>(self.overlay, id, None);
         let inbox = self.inbox_mut(namespace);
         inbox.pending -= u64::from(state == Waiting);
         if state == Waiting { &mut inbox.waiting } else { &mut inbox.unfired }.remove();
-        self.set_match_interests(namespace, (state, id), &kept.waits, false)
+        self.set_match_interests(namespace, state, id, &kept.waits, false)
     }
 
     /// Records that a match did not fire for a reason that a person can remove, and keeps it for a replay. `is_due` says
@@ -57,8 +53,10 @@ impl Apply<'_> {
     pub(super) fn leave_unfired(
         &mut self,
         task: &mut TaskState,
-        (number, stored): (u64, &StoredEvent),
-        (reason, detail): (Reason, &str),
+        number: u64,
+        stored: &StoredEvent,
+        reason: Reason,
+        detail: &str,
         is_due: bool,
     ) -> StoreResult<()> {
         let namespace = &task.namespace.clone();
@@ -80,7 +78,7 @@ impl Apply<'_> {
         let id = MatchId { at: self.time.saturating_add(limits::UNFIRED_KEPT), task: task.id, event: number };
         let unfired = Some((reason, text::shorten(detail.to_owned(), limits::ERROR_BYTES)));
         let kept = KeptMatch { waits: self.event_waits_of(task)?, unfired, is_due, event: stored.clone() };
-        self.add_kept(namespace, (Unfired, id), &kept)
+        self.add_kept(namespace, Unfired, id, &kept)
     }
 
     fn has_room_for_run(&self, namespace: &str) -> bool {
@@ -93,20 +91,16 @@ impl Apply<'_> {
     }
 
     /// Keeps a match until there is room for its run. The caller writes the task.
-    pub(super) fn wait_for_room(
-        &mut self,
-        task: &mut TaskState,
-        (number, stored): (u64, &StoredEvent),
-    ) -> StoreResult<()> {
+    pub(super) fn wait_for_room(&mut self, task: &mut TaskState, number: u64, stored: &StoredEvent) -> StoreResult<()> {
         if !self.has_room_to_wait(&task.namespace) {
             let detail = "the namespace has reached its quotas of live runs and of pending events";
-            return self.leave_unfired(task, (number, stored), (Reason::Rejected, detail), true);
+            return self.leave_unfired(task, number, stored, Reason::Rejected, detail, true);
         }
         sometimes!(MatchWaited);
         task.details.matches.pending += 1;
         let id = MatchId { at: stored.accepted_at, task: task.id, event: number };
         let kept = KeptMatch { waits: self.event_waits_of(task)?, unfired: None, is_due: true, event: stored.clone() };
-        self.add_kept(&task.namespace, (Waiting, id), &kept)
+        self.add_kept(&task.namespace, Waiting, id, &kept)
     }
 
     /// Fires the oldest matches that wait, as far as there is room. Returns their number.
@@ -122,13 +116,13 @@ impl Apply<'_> {
             let next = Matches(self.inbox_key(namespace), Waiting).next::<KeptMatch>(&self.read(), from)?;
             let Some((id, kept)) = next else { break };
             self.inbox_mut(namespace).waiting.first = Some(id.at);
-            self.remove_kept(namespace, (Waiting, id), &kept)?;
+            self.remove_kept(namespace, Waiting, id, &kept)?;
             if let Some(mut task) = self.undeleted_task(id.task)? {
                 end_pending(&mut task);
                 if task.status == TaskStatus::Paused {
-                    self.leave_unfired(&mut task, (id.event, &kept.event), (Reason::Paused, ""), true)?;
+                    self.leave_unfired(&mut task, id.event, &kept.event, Reason::Paused, "", true)?;
                 } else {
-                    self.fire_or_record(&mut task, (id.event, &kept.event), self.time, id.event + 1)?;
+                    self.fire_or_record(&mut task, id.event, &kept.event, self.time, id.event + 1)?;
                 }
                 self.save_task(&task);
             }
@@ -151,7 +145,7 @@ impl Apply<'_> {
             if id.at > self.time || done >= knob!(EventStep, EVENT_STEP) || bytes >= STEP_BYTES {
                 return Ok(id.at <= self.time);
             }
-            self.remove_kept(namespace, (Unfired, id), &kept)?;
+            self.remove_kept(namespace, Unfired, id, &kept)?;
             if let Some(mut task) = self.undeleted_task(id.task)? {
                 task.details.matches.unfired -= 1;
                 self.save_task(&task);
@@ -189,7 +183,7 @@ impl Apply<'_> {
                 None if state == Delayed => {
                     self.remove_delayed(namespace, id, &schema::decode::<DelayedMatch>(&row)?.delay)?
                 }
-                None => self.remove_kept(namespace, (state, id), &schema::decode(&row)?)?,
+                None => self.remove_kept(namespace, state, id, &schema::decode(&row)?)?,
             }
         }
         if next != self.inbox(namespace).orphans_from {
@@ -222,7 +216,7 @@ impl Apply<'_> {
                 event
             } else {
                 let Some(kept) = matches.get::<KeptMatch>(&self.read(), id)? else { continue };
-                self.remove_kept(namespace, (state, id), &kept)?;
+                self.remove_kept(namespace, state, id, &kept)?;
                 kept.event
             };
             if state == Unfired {
@@ -251,7 +245,8 @@ impl Apply<'_> {
     pub(super) fn replay_matches(
         &mut self,
         namespace: &str,
-        (task, version): (&str, u32),
+        task: &str,
+        version: u32,
         matches: &[(MatchId, Match)],
     ) -> ApplyResult {
         let mut task = self.task_of_matches(namespace, task)?;
@@ -273,20 +268,20 @@ impl Apply<'_> {
                 if !self.has_room_to_wait(namespace) {
                     break;
                 }
-                self.remove_kept(namespace, (Unfired, *id), &kept)?;
-                self.delay_match(&mut task, (id.event, &stored), (**delay).clone(), self.time)?;
+                self.remove_kept(namespace, Unfired, *id, &kept)?;
+                self.delay_match(&mut task, id.event, &stored, (**delay).clone(), self.time)?;
             } else {
                 if !self.has_room_for_run(namespace) {
                     break;
                 }
-                match self.fire_event(&mut task, (id.event, &stored), self.time, id.event + 1)? {
+                match self.fire_event(&mut task, id.event, &stored, self.time, id.event + 1)? {
                     Some((Reason::Deduplicated, _)) => {
                         self.record_unfired(&mut task, &stored, Reason::Deduplicated, "")
                     }
                     Some(_) => continue,
                     None => {}
                 }
-                self.remove_kept(namespace, (Unfired, *id), &kept)?;
+                self.remove_kept(namespace, Unfired, *id, &kept)?;
             }
             sometimes!(MatchReplayed);
             task.details.matches.unfired = task.details.matches.unfired - 1;

@@ -73,8 +73,10 @@ impl Apply<'_> {
     pub fn kept_event(
         &self,
         namespace: &str,
-        (id, value): (ListenerId, EventKey),
-        (from, taken): (u64, &[u64]),
+        id: ListenerId,
+        value: EventKey,
+        from: u64,
+        taken: &[u64],
     ) -> StoreResult<Option<(u64, Json)>> {
         schema::kept_event(&self.read(), self.listener_key(namespace, id), value, (from, taken))
     }
@@ -97,8 +99,10 @@ impl Apply<'_> {
     pub(super) fn wake_key(
         &mut self,
         namespace: &str,
-        (id, value): (ListenerId, EventKey),
-        (number, stored): (u64, &StoredEvent),
+        id: ListenerId,
+        value: EventKey,
+        number: u64,
+        stored: &StoredEvent,
         wakes_left: &mut usize,
     ) -> StoreResult<bool> {
         let key = self.listener_key(namespace, id);
@@ -133,11 +137,13 @@ impl Apply<'_> {
     pub(super) fn wake_waiters(
         &mut self,
         namespace: &str,
-        (id, value): (ListenerId, EventKey),
-        (number, stored): (u64, &StoredEvent),
+        id: ListenerId,
+        value: EventKey,
+        number: u64,
+        stored: &StoredEvent,
         wakes_left: &mut usize,
     ) -> StoreResult<bool> {
-        if !self.wake_key(namespace, (id, value), (number, stored), wakes_left)? {
+        if !self.wake_key(namespace, id, value, number, stored, wakes_left)? {
             return Ok(false);
         }
         let key = self.listener_key(namespace, id);

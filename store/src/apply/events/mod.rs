@@ -53,7 +53,7 @@ impl Apply<'_> {
             EventAction::SettleRejected { source, messages } => self.settle_rejected(namespace, source, messages),
             EventAction::CancelMatches { task, state, ids } => self.cancel_matches(namespace, task, *state, ids),
             EventAction::ReplayMatches { task, version, matches } => {
-                self.replay_matches(namespace, (task, *version), matches)
+                self.replay_matches(namespace, task, *version, matches)
             }
         }
     }
@@ -61,7 +61,7 @@ impl Apply<'_> {
     pub fn handle_event_step(&mut self, namespace: &str, step: &EventStep) -> ApplyResult {
         self.check_namespace(namespace)?;
         let done = match step {
-            EventStep::Match { from, revision, events } => self.apply_matches(namespace, (*from, *revision), events)?,
+            EventStep::Match { from, revision, events } => self.apply_matches(namespace, *from, *revision, events)?,
             EventStep::FireDelayed => self.fire_delayed(namespace, Timestamp::LAST)?,
             EventStep::FireDelayedHolding { after } => self.fire_delayed(namespace, *after)?,
             EventStep::FireWaiting => self.fire_waiting(namespace)?,
@@ -101,10 +101,10 @@ impl Apply<'_> {
     fn apply_matches(
         &mut self,
         namespace: &str,
-        expected: (InboxCursor, u64),
+        mut cursor: InboxCursor,
+        revision: u64,
         events: &[EventMatches],
     ) -> ApplyResult<u32> {
-        let (mut cursor, revision) = expected;
         let key = self.inbox_key(namespace);
         let max_bytes = self.overlay.bytes() + STEP_BYTES;
         let mut wakes_left = knob!(EventStep, EVENT_STEP);
@@ -122,14 +122,14 @@ impl Apply<'_> {
                 let is_applied = match (candidate, matched) {
                     _ if self.overlay.bytes() > max_bytes => false,
                     (Candidate::Listener(id), Match::Key(value)) => {
-                        self.wake_waiters(namespace, (*id, *value), (number, &stored), &mut wakes_left)?
+                        self.wake_waiters(namespace, *id, *value, number, &stored, &mut wakes_left)?
                     }
                     (Candidate::Listener(id), Match::Keys { own, other }) => {
-                        self.wake_key(namespace, (*id, *other), (number, &stored), &mut wakes_left)?
-                            && self.wake_waiters(namespace, (*id, *own), (number, &stored), &mut wakes_left)?
+                        self.wake_key(namespace, *id, *other, number, &stored, &mut wakes_left)?
+                            && self.wake_waiters(namespace, *id, *own, number, &stored, &mut wakes_left)?
                     }
                     (Candidate::Task(task), _) => {
-                        self.apply_match(*task, (number, &stored), matched, &tasks).map(|()| true)?
+                        self.apply_match(*task, number, &stored, matched, &tasks).map(|()| true)?
                     }
                     (Candidate::Listener(_), Match::Error(_)) => {
                         self.inbox_mut(namespace).match_failed = Some(number);

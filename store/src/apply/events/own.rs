@@ -37,7 +37,7 @@ impl Apply<'_> {
                 if run.may_have_output() { schema::run_blob(&self.read(), run.id, RunBlob::Output)? } else { None };
             OwnEventData::Run(EndedRun::new(run, task.clone(), output))
         };
-        self.announce(namespace, kind, (task, Some(run)), Some(run.occurrence()), &data);
+        self.announce(namespace, kind, task, Some(run), Some(run.occurrence()), &data);
         Ok(())
     }
 
@@ -51,7 +51,8 @@ impl Apply<'_> {
     pub fn announce_missed(
         &mut self,
         task: &TaskState,
-        (scheduled_at, last): (Timestamp, Timestamp),
+        scheduled_at: Timestamp,
+        last: Timestamp,
         count: u64,
         reason: Reason,
     ) -> StoreResult<()> {
@@ -60,7 +61,7 @@ impl Apply<'_> {
             let name = &task.display_name();
             let data = OwnEventData::Missed { task: name, reason, scheduled_at, last, count };
             let about = OccurrenceId { task: task.id, scheduled_at, origin: Origin::Schedule };
-            self.announce(&task.namespace, kind, (name, None), Some(about), &data);
+            self.announce(&task.namespace, kind, name, None, Some(about), &data);
         }
         Ok(())
     }
@@ -70,7 +71,7 @@ impl Apply<'_> {
         if self.is_listened_for(&task.namespace, kind)? {
             let name = &task.display_name();
             let data = OwnEventData::Changed { task: name, id: task.id, version: task.version, change };
-            self.announce(&task.namespace, kind, (name, None), None, &data);
+            self.announce(&task.namespace, kind, name, None, None, &data);
         }
         Ok(())
     }
@@ -86,7 +87,8 @@ impl Apply<'_> {
         &mut self,
         namespace: &str,
         kind: OwnEventType,
-        (name, run): (&str, Option<&Run>),
+        name: &str,
+        run: Option<&Run>,
         about: Option<OccurrenceId>,
         data: &OwnEventData<'_>,
     ) {

@@ -27,10 +27,12 @@ impl Apply<'_> {
     /// Starts the run of a call, or takes a result that a person has supplied since the call failed.
     pub(super) fn begin_call(
         &mut self,
-        (run, journal): (&Run, &Journal),
+        run: &Run,
+        journal: &Journal,
         old: Option<&JournalRow>,
         row: JournalRow,
-        (name, payload): (&str, Option<&Json>),
+        name: &str,
+        payload: Option<&Json>,
     ) -> ApplyResult<JournalRow> {
         let task = self.callable_task(run, TaskName { namespace: journal.namespace.clone(), name: name.to_owned() })?;
         self.check_payload(&task.namespace, payload).map_err(for_worker)?;
@@ -100,7 +102,7 @@ impl Apply<'_> {
         self.check_namespace_open(&name.namespace)?;
         let task = self.existing_task(&name)?;
         let above = Chains(&self.read()).with_ancestors(run.clone())?;
-        self.check_may_trigger((run.task, schema::required_task(&self.read(), run.task)?.version), &task)?;
+        self.check_may_trigger(run.task, schema::required_task(&self.read(), run.task)?.version, &task)?;
         if above.len() > limits::WORKFLOW_DEPTH {
             reject(Code::LimitExceeded, format!("calls may be at most {} levels deep", limits::WORKFLOW_DEPTH))
         } else if above.iter().any(|above| above.task == task.id) {

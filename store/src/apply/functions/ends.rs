@@ -62,7 +62,7 @@ impl Apply<'_> {
             }
         }
         let work = match journal.cleanup.filter(|(_, at)| *at <= self.time) {
-            Some((JournalCleanup::Stop { from, by }, _)) => self.stop_steps(&mut journal, (from, by), max_work)?,
+            Some((JournalCleanup::Stop { from, by }, _)) => self.stop_steps(&mut journal, from, by, max_work)?,
             Some((JournalCleanup::Remove { .. }, _)) => self.remove_steps(&mut journal, max_work)?,
             None => 0,
         };
@@ -97,7 +97,7 @@ impl Apply<'_> {
     }
 
     /// Cancels the next open steps. A second pass at `by` ends the webhooks that have not answered.
-    fn stop_steps(&mut self, journal: &mut Journal, (from, by): (u32, Timestamp), max_work: u32) -> StoreResult<u32> {
+    fn stop_steps(&mut self, journal: &mut Journal, from: u32, by: Timestamp, max_work: u32) -> StoreResult<u32> {
         let mut rest = journal.open.range(from..).copied();
         let positions: Vec<u32> = rest.by_ref().take(max_work as usize).collect();
         let next = rest.next().map(|from| (from, self.time)).or((self.time < by).then_some((0, by)));

@@ -150,9 +150,7 @@ impl Apply<'_> {
                 open_queue(journal, queue)?;
                 self.begin_wait(run, journal, old, row)?
             }
-            StepChange::Call { task, payload } => {
-                self.begin_call((run, journal), old, row, (task, payload.as_ref()))?
-            }
+            StepChange::Call { task, payload } => self.begin_call(run, journal, old, row, task, payload.as_ref())?,
         })
     }
 

@@ -49,7 +49,7 @@ impl Apply<'_> {
             let name = task.display_name();
             let cause = WorkCause::Step { of, name: &row.name, part: StepPart::Whole, round: 0, payload: None };
             let data = OwnEventData::Approval(row.clone().approval(name.clone(), payload));
-            self.announce(&task.namespace, kind, (&name, Some(run)), Some(cause.id(run.task)), &data);
+            self.announce(&task.namespace, kind, &name, Some(run), Some(cause.id(run.task)), &data);
         }
         Ok(row)
     }

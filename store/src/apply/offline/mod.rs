@@ -43,7 +43,7 @@ impl Repair {
         self.index += 1;
         let PendingBatch { database, recent, cached, overlay, effects, .. } = self.applier.pending_batch()?;
         cached.globals.time = self.time;
-        let mut apply = Apply::new((recent, database.partition), overlay, cached, effects, self.index, self.time);
+        let mut apply = Apply::new(recent, database.partition, overlay, cached, effects, self.index, self.time);
         change(&mut apply).map_err(|error| match error {
             ApplyError::Failed(error) => error,
             ApplyError::Rejected(rejection) => StoreError::Corrupt(rejection.message),

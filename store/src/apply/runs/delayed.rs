@@ -251,14 +251,15 @@ impl Apply<'_> {
     }
 
     fn end_job(&mut self, task: TaskState, job: &DelayedJob, input: RunInput, state: RunState) -> ApplyResult<()> {
-        self.end_unstarted(task, (job.number, job.due_at), input, state)
+        self.end_unstarted(task, job.number, job.due_at, input, state)
     }
 
     /// Makes a run of a trigger, and ends it before it has started.
     pub(super) fn end_unstarted(
         &mut self,
         mut task: TaskState,
-        (number, due_at): (u32, Timestamp),
+        number: u32,
+        due_at: Timestamp,
         input: RunInput,
         state: RunState,
     ) -> ApplyResult<()> {

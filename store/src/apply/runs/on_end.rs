@@ -80,7 +80,7 @@ impl Apply<'_> {
                 self.level().has(Rule::FollowUpsStay) || self.check_derived_quota(&task.namespace, one_task).is_none()
             };
             let target = spec.callback.filter(|_| has_room());
-            callback = target.map(|target| self.create_callback_task(&run, (&task, spec.labels), target, outcome));
+            callback = target.map(|target| self.create_callback_task(&run, &task, spec.labels, target, outcome));
         }
         sometimes!(SuccessorTriggered);
         if let Some(flow) = run.flow.as_mut() {
@@ -98,7 +98,7 @@ impl Apply<'_> {
         input.details.starters.clone_from(&run.details.starters);
         input.details.labels = self.labels_passed_on(run);
         input.details.occurrence = self.derived_id(id, WorkCause::Successor { of: run.occurrence(), state: run.state });
-        let allowed = self.check_may_trigger((run.task, run.version), &task);
+        let allowed = self.check_may_trigger(run.task, run.version, &task);
         let started = allowed.and_then(|()| self.resolve_run_keys(&task, input.payload.as_ref())).and_then(|context| {
             let RunContext { trace, cause, .. } = run.passed_on();
             input.carried = Some(RunContext { trace, cause, ..context });
@@ -111,8 +111,8 @@ impl Apply<'_> {
                 input.details.error = Some(format!("it could not start after run {}: {field}{message}", run.id));
                 let mut task = schema::required_task(&self.read(), id)?;
                 task.triggers = task.triggers.wrapping_add(1);
-                let trigger = (task.triggers, self.time);
-                self.end_unstarted(task, trigger, RunInput { caused_by: None, ..input }, RunState::Failed)?;
+                let number = task.triggers;
+                self.end_unstarted(task, number, self.time, RunInput { caused_by: None, ..input }, RunState::Failed)?;
                 Ok(None)
             }
             Ok(_) | Err(ApplyError::Rejected(_)) => Ok(None),
@@ -141,7 +141,8 @@ impl Apply<'_> {
     fn create_callback_task(
         &mut self,
         run: &Run,
-        (task, labels): (&TaskState, Labels),
+        task: &TaskState,
+        labels: Labels,
         target: HttpTarget,
         outcome: Json,
     ) -> TaskId {

@@ -21,7 +21,8 @@ impl Apply<'_> {
         &mut self,
         part: TaskId,
         earlier: &Run,
-        (spec, payload): (&TaskSpec, Option<&Json>),
+        spec: &TaskSpec,
+        payload: Option<&Json>,
     ) -> StoreResult<()> {
         let mut task = schema::required_task(&self.read(), part)?;
         if Chains(&self.read()).plan_run(earlier, spec, payload, true)? == Plan::Resend {

@@ -174,7 +174,7 @@ impl Apply<'_> {
                 for_worker.map_or(WorkCause::Shard { of, index, total }, |worker| WorkCause::Broadcast { of, worker });
             let part_task = self.make_one_shot(&task.namespace, spec, &run, cause);
             if let Some(earlier) = earlier.and_then(|earlier| earlier.run.as_ref()) {
-                self.continue_part(part_task, earlier, (parent_spec, own_payload.as_ref()))?;
+                self.continue_part(part_task, earlier, parent_spec, own_payload.as_ref())?;
             }
             first = first.or(Some(part_task));
             count = count + 1;

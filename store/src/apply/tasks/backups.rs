@@ -41,7 +41,7 @@ impl Apply<'_> {
     }
 
     /// Rejects triggering a backup task for a version of `caller` whose author could not have named it.
-    pub fn check_may_trigger(&self, (caller, version): (TaskId, u32), task: &TaskState) -> ApplyResult<()> {
+    pub fn check_may_trigger(&self, caller: TaskId, version: u32, task: &TaskState) -> ApplyResult<()> {
         if schema::writes_backups(&self.read(), task)?
             && let caller = schema::required_task(&self.read(), caller)?
             && version <= caller.details.spares_backups_until

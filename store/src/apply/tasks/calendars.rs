@@ -75,7 +75,8 @@ impl Apply<'_> {
 
     pub fn rearm_tasks(
         &mut self,
-        (namespace, calendar): (&str, &str),
+        namespace: &str,
+        calendar: &str,
         revision: LogPosition,
         items: &[FireItem],
         after: Option<TaskId>,

@@ -51,7 +51,7 @@ impl Apply<'_> {
         self.record_activity(&task.namespace, |activity| activity.decided[reason.kind() as usize] += count);
         if reason.kind() == Kind::Missed {
             self.record_activity(&task.namespace, |activity| activity.missed.push(task.id));
-            self.announce_missed(task, (first, last), count, reason)?;
+            self.announce_missed(task, first, last, count, reason)?;
         }
         let version = task.version;
         probe_row!(Lapse, campanile_seam::sim::Lapse { task: task.id, version, first, last, count, reason });

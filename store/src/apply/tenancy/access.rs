@@ -80,7 +80,7 @@ impl Apply<'_> {
                 (Command::PutTask(put), Some((id, version))) if self.level().has(Rule::SecretUseAudit) => {
                     let name = if put.task.name.is_empty() { id.to_string() } else { put.task.name.clone() };
                     let secrets = put.spec.named_secrets();
-                    self.audit_secrets_used(&request.by, &put.task.namespace, (&name, Some(version)), secrets)?;
+                    self.audit_secrets_used(&request.by, &put.task.namespace, &name, Some(version), secrets)?;
                 }
                 (Command::EventAction { namespace, action }, _)
                     if let EventAction::SetAlert { name, spec: Some(spec) } = &**action
@@ -88,7 +88,7 @@ impl Apply<'_> {
                         && self.level().has(Rule::AlertSecretAudit) =>
                 {
                     let name = format!("alert rule {name}");
-                    self.audit_secrets_used(&request.by, namespace, (&name, None), spec.named_secrets())?;
+                    self.audit_secrets_used(&request.by, namespace, &name, None, spec.named_secrets())?;
                 }
                 _ => {}
             }
@@ -101,7 +101,8 @@ impl Apply<'_> {
         &mut self,
         by: &Actor,
         namespace: &str,
-        (user, version): (&str, Option<u32>),
+        user: &str,
+        version: Option<u32>,
         secrets: BTreeSet<&str>,
     ) -> StoreResult<()> {
         for secret in secrets {

@@ -69,7 +69,8 @@ impl Driver<'_, '_> {
         self.apply.announce(
             &context.namespace,
             kind,
-            (&context.name, run.as_ref()),
+            &context.name,
+            run.as_ref(),
             about,
             &OwnEventData::Approval(approval),
         );

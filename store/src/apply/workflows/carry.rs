@@ -90,12 +90,12 @@ impl Driver<'_, '_> {
         if whole == StepRow::default() {
             return Ok(None);
         }
-        let input = self.expected_input((step, &row), &old)?;
+        let input = self.expected_input(step, &row, &old)?;
         let position = position.max(whole.items.filter(|_| is_copied).map_or(0, |items| items.started));
         let from = match old.for_each {
             None => StepKey::whole(earlier),
             Some(_) if position < whole.item_rows() => whole.item_key(earlier, position),
-            Some(_) => return self.carry_undo_of_items((&source, earlier), (step, row), &whole).map(|()| None),
+            Some(_) => return self.carry_undo_of_items(&source, earlier, step, row, &whole).map(|()| None),
         };
         let read = self.apply.read();
         let mut found = Chains(&read).recorded(&source, &old, from, &schema::step_row(&read, source.id, from)?)?;
@@ -107,14 +107,14 @@ impl Driver<'_, '_> {
             if definition.signal().is_some() && (row.signalled_by.is_some() || !found.row.stands()) {
                 found.row.record.output_bytes = 0;
             }
-            self.adopt((source.id, from), found, (key, &mut row))?;
+            self.adopt(source.id, from, found, key, &mut row)?;
             self.run.kept += u32::from(row.record.stands && !row.history.undoes_first);
         } else if found.row.is_worth_carrying(&definition, self.apply.level()) {
             let to = StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items);
             let mut item = StepRow::default();
             let value = self.item_value(source.id, from)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
-            self.adopt((source.id, from), found, (to, &mut item))?;
+            self.adopt(source.id, from, found, to, &mut item)?;
             self.put_row(to, &item);
             row.carried_items += 1;
         }
@@ -126,7 +126,7 @@ impl Driver<'_, '_> {
     }
 
     /// Returns what can be said of a step's input before any step has started. `old` is its earlier definition.
-    fn expected_input(&mut self, (step, row): (u32, &StepRow), old: &CompiledStep) -> StoreResult<InputChange> {
+    fn expected_input(&mut self, step: u32, row: &StepRow, old: &CompiledStep) -> StoreResult<InputChange> {
         if matches!(row.stage.state(), StepState::Skipped | StepState::Succeeded) && !row.has_lost {
             return Ok(InputChange::Dropped);
         }
@@ -137,8 +137,10 @@ impl Driver<'_, '_> {
     /// Copies what the row of a step with `for_each` knows for all its items.
     fn carry_undo_of_items(
         &mut self,
-        (source, earlier): (&WorkflowRun, u32),
-        (step, mut row): (u32, StepRow),
+        source: &WorkflowRun,
+        earlier: u32,
+        step: u32,
+        mut row: StepRow,
         whole: &StepRow,
     ) -> StoreResult<()> {
         let (undo, task_run, sent) = Chains(&self.apply.read()).undo_of(source, StepKey::whole(earlier))?;
@@ -165,13 +167,15 @@ impl Driver<'_, '_> {
     /// Gives a row the record of the step or item `from`, with copies of its values. The caller writes the row.
     pub fn adopt(
         &mut self,
-        (source, from): (RunId, StepKey),
+        source: RunId,
+        from: StepKey,
         found: Recorded,
-        (to, row): (StepKey, &mut StepRow),
+        to: StepKey,
+        row: &mut StepRow,
     ) -> StoreResult<()> {
         match &found.output {
             Some(output) => self.put_value(to, StepValue::Output, output),
-            None => self.copy_output(source, (from, &found.row), to)?,
+            None => self.copy_output(source, from, &found.row, to)?,
         }
         for (key, sent) in [(to, &found.sent), (to.own_undo(), &found.undo_sent)] {
             sent.iter().for_each(|sent| self.put_value(key, StepValue::Sent, sent));
@@ -243,7 +247,7 @@ impl Driver<'_, '_> {
         let value = self.item_value(self.run.id, key)?;
         let Some(from) = schema::carried_item(&self.apply.read(), id, key.step, &value)? else { return Ok(()) };
         let carried = self.row(from)?;
-        self.copy_output(id, (from, &carried), key)?;
+        self.copy_output(id, from, &carried, key)?;
         schema::delete_carried_item(self.apply.overlay, id, from, &value);
         add_events(&mut item.events, &carried.events);
         if carried.work.is_in_doubt()

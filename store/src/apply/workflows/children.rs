@@ -29,7 +29,7 @@ impl Driver<'_, '_> {
         let name = TaskName { namespace: self.run.context.namespace.clone(), name: name.to_owned() };
         self.apply.check_namespace_open(&name.namespace)?;
         let task = self.apply.existing_task(&name)?;
-        self.apply.check_may_trigger(self.run.version(), &task)?;
+        self.apply.check_may_trigger(self.run.context.task, self.run.context.version, &task)?;
         let payload = self.or_workflow_payload(payload)?;
         self.apply.check_payload(&name.namespace, payload.as_ref())?;
         let earlier = match row.record.latest {
@@ -155,7 +155,7 @@ impl Driver<'_, '_> {
             let chain = Chain { seals: row.record.is_sealed || has_own_undo, ..Chain::default() };
             input.workflow = WorkflowStart { retry, chain, ..self.child_start(&row.events) };
             if self.run.has_records() && !key.is_undo() {
-                self.pass_request((key.step, row), task, &mut input.workflow)?;
+                self.pass_request(key.step, row, task, &mut input.workflow)?;
             }
             sometimes!(ChildWorkflowStarted);
         } else {
@@ -180,12 +180,7 @@ impl Driver<'_, '_> {
     }
 
     /// Passes on to the run of a child workflow what the caller of this run has asked for.
-    fn pass_request(
-        &self,
-        (step, row): (u32, &StepRow),
-        task: &TaskState,
-        start: &mut WorkflowStart,
-    ) -> ApplyResult<()> {
+    fn pass_request(&self, step: u32, row: &StepRow, task: &TaskState, start: &mut WorkflowStart) -> ApplyResult<()> {
         start.newest_before = row.history.newest_before.max(self.run.recovery.newest_before);
         start.newest_in_parents = self.run.newest_for_child(row);
         let Some(source) = &mut start.retry else { return Ok(()) };

@@ -119,14 +119,15 @@ impl<'d, 'a> Driver<'d, 'a> {
         let is_due = |at: &Timestamp| *at <= now && !self.apply.is_in_gap();
         if self.deadline().as_ref().is_some_and(is_due) {
             self.pass_deadline();
-        } else if let Some(position) = self.run.sweep {
-            self.sweep(position)?;
+        } else if let Some((step, item)) = self.run.sweep {
+            self.sweep(step, item)?;
         } else if let Some(at) = self.run.next_timer.filter(is_due) {
             self.expire_timer(at)?;
         } else if marks_repeats && let Some(carrying) = self.run.carrying.take_if(|it| !it.repeated.is_empty()) {
             self.carry(carrying)?;
-        } else if let Some(position) = self.run.counting.take().or_else(|| Some((self.run.ended.pop_first()?, 0))) {
-            self.count_into_successors(position)?;
+        } else if let Some((step, first)) = self.run.counting.take().or_else(|| Some((self.run.ended.pop_first()?, 0)))
+        {
+            self.count_into_successors(step, first)?;
         } else if let Some(step) = self.run.changed.pop_first() {
             if self.run.phase == Phase::Keeping { self.keep_step(step) } else { self.continue_step(step) }?;
         } else if has_room && let Some(step) = self.run.held_back.pop_first() {

@@ -156,7 +156,7 @@ impl Driver<'_, '_> {
         let taken = [&row.events[..], &self.run.events.taken_before, &self.run.recovery.spent_events].concat();
         let mut found = Vec::new();
         for key in other.filter(|_| self.has(Rule::NumericEventKeys)).into_iter().chain([key]) {
-            found.extend(self.apply.kept_event(namespace, (listener, key), (self.run.context.events_from, &taken))?);
+            found.extend(self.apply.kept_event(namespace, listener, key, self.run.context.events_from, &taken)?);
         }
         let kept = found.into_iter().min_by_key(|(number, _)| *number);
         if kept.is_none() {

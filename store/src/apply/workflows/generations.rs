@@ -17,7 +17,7 @@ impl Driver<'_, '_> {
         match &self.run.retry {
             _ if self.run.has_records() => self.carry_record(step, position),
             Some(source) if !source.from.contains(step) => {
-                self.legacy_carry_step((source.run, source.version), step, position)
+                self.legacy_carry_step(source.run, source.version, step, position)
             }
             _ => Ok(None),
         }
@@ -34,7 +34,7 @@ impl Driver<'_, '_> {
         if self.run.has_records() {
             return self.plan_from_record(key, row, step, payload);
         }
-        let is_kept = self.takes_earlier_result((key, row), step.action(key.is_undo()), payload)?;
+        let is_kept = self.takes_earlier_result(key, row, step.action(key.is_undo()), payload)?;
         Ok((if is_kept { Plan::Keep } else { Plan::Run }, row.work))
     }
 

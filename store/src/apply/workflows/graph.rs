@@ -155,7 +155,7 @@ impl Driver<'_, '_> {
     }
 
     /// Counts an ended step into some of its successors, starting with the one at `first`.
-    pub fn count_into_successors(&mut self, (step, first): (u32, u32)) -> StoreResult<()> {
+    pub fn count_into_successors(&mut self, step: u32, first: u32) -> StoreResult<()> {
         let successors = schema::step_edges(&self.apply.read(), self.run.version(), step)?.successors;
         if successors.is_empty() {
             return Ok(());
@@ -176,16 +176,11 @@ impl Driver<'_, '_> {
         let end = successors.len().min((first + count) as usize);
         self.run.counting = (end < successors.len()).then_some((step, end as u32));
         successors[first as usize..end].iter().try_for_each(|successor| {
-            if self.run.is_stopping() { Ok(()) } else { self.count_need(successor, (step, state), &row) }
+            if self.run.is_stopping() { Ok(()) } else { self.count_need(successor, step, state, &row) }
         })
     }
 
-    fn count_need(
-        &mut self,
-        successor: &Successor,
-        (need, state): (u32, StepState),
-        ended: &StepRow,
-    ) -> StoreResult<()> {
+    fn count_need(&mut self, successor: &Successor, need: u32, state: StepState, ended: &StepRow) -> StoreResult<()> {
         let Successor { step, needs, join, priority } = *successor;
         let key = StepKey::whole(step);
         let mut row = self.row(key)?;

@@ -34,14 +34,14 @@ impl Driver<'_, '_> {
             let from = StepKey::item(earlier, copied);
             let to = StepKey::item(step, copied);
             let item = schema::step_row(&self.apply.read(), source.id, from)?;
-            let item = self.copy_row((&source, &old), (from, item), to)?.unwrap_or_default();
+            let item = self.copy_row(&source, &old, from, item, to)?.unwrap_or_default();
             self.put_row(to, &item);
             row.items = Some(Items { started: copied + 1, ..Items::default() });
             self.run.changed.insert(step);
             self.put_row(key, &row);
             return Ok(());
         }
-        let Some(mut copy) = self.copy_row((&source, &old), (from, result), key)? else { return Ok(()) };
+        let Some(mut copy) = self.copy_row(&source, &old, from, result, key)? else { return Ok(()) };
         sometimes!(StepKept);
         self.run.kept = self.run.kept + 1;
         copy.history.newest_before = row.history.newest_before;
@@ -56,8 +56,10 @@ impl Driver<'_, '_> {
     /// Returns the row for a copy of an ended step or item, or `None` if the step's result has not stayed as it was.
     fn copy_row(
         &mut self,
-        (source, old): (&WorkflowRun, &CompiledStep),
-        (from, row): (StepKey, StepRow),
+        source: &WorkflowRun,
+        old: &CompiledStep,
+        from: StepKey,
+        row: StepRow,
         to: StepKey,
     ) -> StoreResult<Option<StepRow>> {
         let mut copy = StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row.clone() };
@@ -73,16 +75,16 @@ impl Driver<'_, '_> {
             }
             if !row.stands() {
                 // A signal or a round that has failed `fail_unless` has an output too.
-                self.copy_output(source.id, (from, &row), to)?;
+                self.copy_output(source.id, from, &row, to)?;
             }
             self.mark_undone(&found.row, false)?;
-            self.adopt((source.id, from), found, (to, &mut copy))?;
+            self.adopt(source.id, from, found, to, &mut copy)?;
         }
         Ok(Some(copy))
     }
 
     /// Copies the output of a step of `run`, if it has one.
-    pub fn copy_output(&mut self, run: RunId, (from, row): (StepKey, &StepRow), to: StepKey) -> StoreResult<()> {
+    pub fn copy_output(&mut self, run: RunId, from: StepKey, row: &StepRow, to: StepKey) -> StoreResult<()> {
         if row.output_bytes.max(row.record.output_bytes) > 0
             && let Some(output) = schema::step_value(&self.apply.read(), run, from, StepValue::Output)?
         {

@@ -71,7 +71,7 @@ impl Driver<'_, '_> {
     }
 
     /// Visits the first active step or item from this position on.
-    pub fn sweep(&mut self, (from, item): (u32, u32)) -> StoreResult<()> {
+    pub fn sweep(&mut self, from: u32, item: u32) -> StoreResult<()> {
         self.run.sweep = None;
         let Some(step) = self.run.active.first_from(from) else { return Ok(()) };
         let key = self.run.active_key(step);

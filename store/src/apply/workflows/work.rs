@@ -125,7 +125,7 @@ impl Driver<'_, '_> {
             Some(Replaced::Failed) => {
                 let from = StepKey::whole(earlier);
                 let failed = schema::step_row(&self.apply.read(), source.id, from)?;
-                self.copy_output(source.id, (from, &failed), key)?;
+                self.copy_output(source.id, from, &failed, key)?;
                 let row = StepRow { kept: true, output_bytes: failed.output_bytes, ..row.clone() };
                 self.end(key, row, StepState::Failed, failed.kept_error())?;
             }

@@ -76,7 +76,7 @@ impl Driver<'_, '_> {
         if self.run.chain.is_some()
             && !(is_kept
                 && undo == StepRow::default()
-                && self.would_end_alike(&definition, (version, earlier), &result)?)
+                && self.would_end_alike(&definition, version, earlier, &result)?)
         {
             return Ok(());
         }
@@ -106,12 +106,7 @@ impl Driver<'_, '_> {
     }
 
     /// Returns whether nothing that decided a step's result has changed, given that its needs are kept.
-    fn would_end_alike(
-        &self,
-        step: &CompiledStep,
-        (version, earlier): (u32, u32),
-        result: &StepRow,
-    ) -> StoreResult<bool> {
+    fn would_end_alike(&self, step: &CompiledStep, version: u32, earlier: u32, result: &StepRow) -> StoreResult<bool> {
         let decides = step.condition.is_some()
             || step.for_each.is_some()
             || !matches!(step.action.kind, ActionKind::Target(_) | ActionKind::Sleep(_));
@@ -129,10 +124,10 @@ impl Driver<'_, '_> {
     pub fn copy(&mut self, run: RunId, from: StepKey, to: StepKey) -> StoreResult<StepRow> {
         let mut row = schema::step_row(&self.apply.read(), run, from)?;
         if self.run.chain.is_some() && row.stage.state() != StepState::Skipped {
-            row.record = self.take_over(run, (from, &row), to, self.record_of(to.step, &row)?)?;
+            row.record = self.take_over(run, from, &row, to, self.record_of(to.step, &row)?)?;
         } else {
             row.record = StepRecord::default();
-            self.copy_output(run, (from, &row), to)?;
+            self.copy_output(run, from, &row, to)?;
         }
         Ok(StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row })
     }
@@ -140,7 +135,8 @@ impl Driver<'_, '_> {
     /// Copies the record of a step, or of its first item from `position` on. Returns the position of the next item.
     pub fn legacy_carry_step(
         &mut self,
-        (run, version): (RunId, u32),
+        run: RunId,
+        version: u32,
         step: u32,
         position: u32,
     ) -> StoreResult<Option<u32>> {
@@ -163,8 +159,8 @@ impl Driver<'_, '_> {
             // A time may follow from the payload too.
             if !is_copied && !matches!(old.action.kind, ActionKind::Signal(_) | ActionKind::SleepUntil) {
                 let from = StepKey::whole(earlier);
-                let record = self.record_after_undo(run, &old, (from, &whole), step)?;
-                row.record = self.take_over_retried(run, (from, &whole), key, record)?;
+                let record = self.record_after_undo(run, &old, from, &whole, step)?;
+                row.record = self.take_over_retried(run, from, &whole, key, record)?;
                 self.run.kept += u32::from(row.record.stands);
                 add_events(&mut row.events, if row.record.stands { &whole.events } else { &[] });
                 self.put_row(key, &row);
@@ -182,11 +178,11 @@ impl Driver<'_, '_> {
         }
         let from = whole.item_key(earlier, position);
         let item = schema::step_row(&self.apply.read(), run, from)?;
-        let record = self.record_after_undo(run, &old, (from, &item), step)?;
+        let record = self.record_after_undo(run, &old, from, &item, step)?;
         if record.stands || record.latest.is_some() {
             let to = StepKey::item(step, StepKey::FIRST_CARRIED + row.carried_items);
             let value = self.item_value(run, from)?;
-            let record = self.take_over_retried(run, (from, &item), to, record)?;
+            let record = self.take_over_retried(run, from, &item, to, record)?;
             schema::put_carried_item(self.apply.overlay, self.run.id, to, &value);
             let events = if record.stands { item.events } else { Vec::new() };
             self.put_row(to, &StepRow { record, events, ..StepRow::default() });
@@ -201,7 +197,8 @@ impl Driver<'_, '_> {
         &self,
         run: RunId,
         definition: &CompiledStep,
-        (key, row): (StepKey, &StepRow),
+        key: StepKey,
+        row: &StepRow,
         step: u32,
     ) -> StoreResult<StepRecord> {
         let record = self.record_of(step, row)?;
@@ -234,19 +231,25 @@ impl Driver<'_, '_> {
     fn take_over_retried(
         &mut self,
         run: RunId,
-        from: (StepKey, &StepRow),
+        from: StepKey,
+        row: &StepRow,
         to: StepKey,
         record: StepRecord,
     ) -> StoreResult<StepRecord> {
         let newest = record.latest.filter(|_| !record.stands).map(|run| self.apply.newest_retry(run)).transpose()?;
         let retry =
             newest.and_then(|(_, run)| run).filter(|run| run.state == RunState::Succeeded && run.step().is_none());
-        let Some(retry) = retry else { return self.take_over(run, from, to, record) };
+        let Some(retry) = retry else { return self.take_over(run, from, row, to, record) };
         let output = RunResult::of(&self.apply.read(), &retry)?.output;
         let id = Some(retry.id);
         let output_bytes = output.as_ref().map_or(0, |output| output.len() as u32);
-        let record =
-            self.take_over(run, from, to, StepRecord { stands: true, output_bytes, run: id, latest: id, ..record })?;
+        let record = self.take_over(
+            run,
+            from,
+            row,
+            to,
+            StepRecord { stands: true, output_bytes, run: id, latest: id, ..record },
+        )?;
         output.iter().for_each(|output| self.put_value(to, StepValue::Output, output));
         Ok(record)
     }
@@ -255,11 +258,12 @@ impl Driver<'_, '_> {
     fn take_over(
         &mut self,
         run: RunId,
-        from: (StepKey, &StepRow),
+        from: StepKey,
+        row: &StepRow,
         to: StepKey,
         mut record: StepRecord,
     ) -> StoreResult<StepRecord> {
-        self.copy_output(run, from, to)?;
+        self.copy_output(run, from, row, to)?;
         record.made_by = if record.stands { self.keep_payload(run, record.made_by)? } else { None };
         self.hold_record(to.step, &mut record)?;
         Ok(record)
@@ -268,7 +272,8 @@ impl Driver<'_, '_> {
     /// Returns whether a step that is about to start has a result that stands for it.
     pub fn takes_earlier_result(
         &mut self,
-        (key, row): (StepKey, &mut StepRow),
+        key: StepKey,
+        row: &mut StepRow,
         action: &Action,
         payload: Option<&Json>,
     ) -> StoreResult<bool> {
