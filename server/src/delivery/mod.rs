@@ -42,7 +42,7 @@ use crate::telemetry::traces::{SpanExporter, Tracer};
 use crate::ticker::AdaptiveTicker;
 use host_queues::{Destination, HostQueues, QueueLimits};
 pub use inspect::DispatcherHandle;
-use inspect::Query;
+pub(crate) use inspect::Query;
 use outcomes::Reporter;
 use rand::Rng;
 use rand::rngs::SmallRng;

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use axum::Router;
 use campanile_raft::{Replica, StartError};
-use campanile_seam::{self as seam, Failure, ThreadPool};
+use campanile_seam::{self as seam, Failure};
 use tokio::sync::oneshot;
 
 use crate::auth::Auth;
@@ -75,7 +75,7 @@ pub struct Node {
     executor_ended: oneshot::Receiver<()>,
     server_ended: Option<oneshot::Receiver<()>>,
     /// Declared last, so that it is dropped after the rest of the node.
-    _threads: [ThreadPool; 4],
+    _threads: start::Pools,
 }
 
 impl Node {
