@@ -73,7 +73,8 @@ pub(crate) fn has_any(read: &dyn Read, queue: &[u8]) -> StoreResult<bool> {
 /// retention to apply. This is the rule from level 17 on. `retention_of` reads the setting of the queue with a key.
 pub(crate) fn is_kept(
     read: &dyn Read,
-    (run, task): (&Run, &TaskState),
+    run: &Run,
+    task: &TaskState,
     now: Timestamp,
     retention_of: impl FnOnce(&[u8]) -> StoreResult<Option<Millis>>,
 ) -> StoreResult<bool> {

@@ -224,7 +224,7 @@ pub fn work_needing_task(read: &dyn Read, task: &TaskState) -> StoreResult<Optio
     let counted = counts.into_iter().filter(|(count, ..)| *count > 0);
     let mut work: Vec<_> =
         counted.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).collect();
-    let unsettled = schema::next_unsettled(read, (task.id.place().partition(), &task.namespace), task.id)?;
+    let unsettled = schema::next_unsettled(read, task.id.place().partition(), &task.namespace, task.id)?;
     if let Some((_, run)) = unsettled.filter(|(id, _)| *id == task.id) {
         work.push(format!("run {run}, which has work in doubt or owes an undo"));
     }

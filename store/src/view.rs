@@ -250,7 +250,7 @@ impl View {
         if from_start && max > 0 {
             let first = runs.first().map_or(self.next_run_id(), |run| run.id);
             // A delayed job keeps its id when it becomes live.
-            let delayed = schema::delayed_jobs(self.read(), self.partition(), (floor, first), false).next();
+            let delayed = schema::delayed_jobs(self.read(), self.partition(), floor, first, false).next();
             let first = delayed.transpose()?.map_or(first, |job| job.id);
             self.inner.database.live_floor.fetch_max(first.0, Ordering::AcqRel);
         }

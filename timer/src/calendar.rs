@@ -119,15 +119,15 @@ impl Calendar {
             || local(at, self.zone().unwrap_or(zone)).is_some_and(in_hours)
     }
 
-    /// Returns whether any part of a day belongs to the calendar. `span` is the day's start and end.
-    pub(crate) fn touches(&self, day: Date, (start, end): (Timestamp, Timestamp)) -> bool {
+    /// Returns whether any part of a day belongs to the calendar. The day lasts from `start` to `end`.
+    pub(crate) fn touches(&self, day: Date, start: Timestamp, end: Timestamp) -> bool {
         self.has_day(day)
             || self.continues_from_yesterday(day, 0)
             || self.window_after(start).is_some_and(|(from, _)| from < end)
     }
 
     /// Like [`Self::touches`], for the whole day.
-    pub(crate) fn covers(&self, day: Date, (start, end): (Timestamp, Timestamp)) -> bool {
+    pub(crate) fn covers(&self, day: Date, start: Timestamp, end: Timestamp) -> bool {
         (self.has_day(day) && self.hours.contains(&(0, DAY)))
             || self.window_after(start).is_some_and(|(from, until)| from <= start && end <= until)
     }

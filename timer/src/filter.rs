@@ -205,9 +205,9 @@ impl Filter {
     }
 
     fn is_working_day(&self, day: Date) -> bool {
-        self.span(day).is_some_and(|span| {
-            (self.only_in.is_empty() || self.only_in.iter().any(|calendar| calendar.touches(day, span)))
-                && !self.except_in.iter().any(|calendar| calendar.covers(day, span))
+        self.span(day).is_some_and(|(start, end)| {
+            (self.only_in.is_empty() || self.only_in.iter().any(|calendar| calendar.touches(day, start, end)))
+                && !self.except_in.iter().any(|calendar| calendar.covers(day, start, end))
         })
     }
 

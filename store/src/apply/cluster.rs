@@ -70,7 +70,7 @@ impl Apply<'_> {
             }
             ClusterStep::StartFiring => {}
             ClusterStep::SetNode { node, ref info } => {
-                schema::set_named_row(self.overlay, self.partition, ("", &node.to_string()), Some(info));
+                schema::set_named_row(self.overlay, self.partition, "", &node.to_string(), Some(info));
             }
         }
         Ok(Reply::Done)

@@ -26,11 +26,11 @@ pub fn approval_position(run: RunId, step: u32) -> Vec<u8> {
 }
 
 pub(crate) fn set_approval(overlay: &mut Overlay, run: &WorkflowRun, step: u32, is_waiting: bool) {
-    list_approval(overlay, &run.context.namespace, (run.id, step), is_waiting);
+    list_approval(overlay, &run.context.namespace, run.id, step, is_waiting);
 }
 
 /// The step of a durable function is its position in the journal.
-pub(crate) fn list_approval(overlay: &mut Overlay, namespace: &str, (run, step): (RunId, u32), is_waiting: bool) {
+pub(crate) fn list_approval(overlay: &mut Overlay, namespace: &str, run: RunId, step: u32, is_waiting: bool) {
     let key = kind_key(run.place().partition(), STEP, namespace, &approval_position(run, step));
     if is_waiting { overlay.put(APPROVALS, key, Vec::new()) } else { overlay.delete(APPROVALS, key) }
 }
@@ -38,7 +38,8 @@ pub(crate) fn list_approval(overlay: &mut Overlay, namespace: &str, (run, step):
 /// Iterates over a namespace's waiting steps after a position, oldest run first.
 pub(crate) fn approvals<'a>(
     read: &'a dyn Read,
-    (partition, namespace): (Partition, &str),
+    partition: Partition,
+    namespace: &str,
     after: &[u8],
 ) -> impl Iterator<Item = StoreResult<(RunId, u32)>> + use<'a> {
     let [prefix, after] = [&[][..], after].map(|rest| kind_key(partition, STEP, namespace, rest));

@@ -64,7 +64,8 @@ pub(crate) fn required_delayed_job(read: &dyn Read, id: RunId) -> StoreResult<De
 pub(crate) fn delayed_jobs<'a>(
     read: &'a dyn Read,
     partition: Partition,
-    (from, before): (RunId, RunId),
+    from: RunId,
+    before: RunId,
     newest_first: bool,
 ) -> impl Iterator<Item = StoreResult<DelayedJob>> + use<'a> {
     let [lower, upper] = [from, before.max(from)].map(|id| id_key(partition, JOB, id));
@@ -75,7 +76,8 @@ pub(crate) fn delayed_jobs<'a>(
 pub(crate) fn delayed_jobs_of(
     read: &dyn Read,
     task: TaskId,
-    (after, before): (Option<RunPosition>, Option<RunPosition>),
+    after: Option<RunPosition>,
+    before: Option<RunPosition>,
     latest_first: bool,
 ) -> impl Iterator<Item = StoreResult<DelayedJob>> {
     let ends = [after.unwrap_or((Timestamp::MIN, RunId(0))), before.unwrap_or((Timestamp::LAST, RunId(u64::MAX)))];

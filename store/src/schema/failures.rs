@@ -47,7 +47,8 @@ pub(crate) fn set_failure(overlay: &mut Overlay, namespace: &str, run: &Run, row
 /// Iterates over a namespace's failed runs that ended at `since` or later, oldest first.
 pub(crate) fn failures<'a>(
     read: &'a dyn Read,
-    (partition, namespace): (Partition, &str),
+    partition: Partition,
+    namespace: &str,
     since: Timestamp,
 ) -> impl Iterator<Item = StoreResult<RunId>> + use<'a> {
     let [prefix, after] = [&[][..], &encode_instant(since)].map(|rest| kind_key(partition, FAILURE, namespace, rest));
@@ -58,19 +59,32 @@ pub(crate) fn delete_namespace_failures(overlay: &mut Overlay, partition: Partit
     delete_prefix(overlay, FAILURES, kind_key(partition, FAILURE, namespace, &[]));
 }
 
-fn suspect_key(partition: Partition, (namespace, worker): (&str, &str)) -> Vec<u8> {
+fn suspect_key(partition: Partition, namespace: &str, worker: &str) -> Vec<u8> {
     kind_key(partition, SUSPECT, namespace, worker.as_bytes())
 }
 
 /// Returns the suspect run that a worker of a namespace holds.
-pub(crate) fn suspect_run(read: &dyn Read, partition: Partition, worker: (&str, &str)) -> StoreResult<Option<RunId>> {
-    read.get(FAILURES, &suspect_key(partition, worker))?.map(|id| parse_run_suffix(FAILURES, &id)).transpose()
+pub(crate) fn suspect_run(
+    read: &dyn Read,
+    partition: Partition,
+    namespace: &str,
+    worker: &str,
+) -> StoreResult<Option<RunId>> {
+    read.get(FAILURES, &suspect_key(partition, namespace, worker))?
+        .map(|id| parse_run_suffix(FAILURES, &id))
+        .transpose()
 }
 
-pub(crate) fn set_suspect_run(overlay: &mut Overlay, partition: Partition, worker: (&str, &str), run: Option<RunId>) {
+pub(crate) fn set_suspect_run(
+    overlay: &mut Overlay,
+    partition: Partition,
+    namespace: &str,
+    worker: &str,
+    run: Option<RunId>,
+) {
     match run {
-        Some(run) => overlay.put(FAILURES, suspect_key(partition, worker), run_key(run).to_vec()),
-        None => overlay.delete(FAILURES, suspect_key(partition, worker)),
+        Some(run) => overlay.put(FAILURES, suspect_key(partition, namespace, worker), run_key(run).to_vec()),
+        None => overlay.delete(FAILURES, suspect_key(partition, namespace, worker)),
     }
 }
 

@@ -45,7 +45,8 @@ impl InboxKey<'_> {
     pub(super) fn scan_numbers<'r>(
         self,
         read: &'r dyn Read,
-        (kind, prefix): (u8, &[u8]),
+        kind: u8,
+        prefix: &[u8],
         numbers: std::ops::Range<u64>,
         reverse: bool,
     ) -> impl Iterator<Item = StoreResult<(u64, Vec<u8>)>> + use<'r> {
@@ -105,7 +106,7 @@ pub(crate) fn events<'r>(
     numbers: std::ops::Range<u64>,
     reverse: bool,
 ) -> impl Iterator<Item = StoreResult<(u64, StoredEvent)>> + use<'r> {
-    let rows = inbox.scan_numbers(read, (EVENT, &[]), numbers, reverse);
+    let rows = inbox.scan_numbers(read, EVENT, &[], numbers, reverse);
     rows.map(|row| row.and_then(|(number, value)| Ok((number, decode(&value)?))))
 }
 
@@ -134,12 +135,7 @@ pub(crate) fn set_accepted_event(
     super::rows::set(overlay, EVENTS, inbox.key(IDENTITY, &[&identity.to_be_bytes()]), row.as_ref());
 }
 
-pub(crate) fn set_hook_id(
-    overlay: &mut Overlay,
-    inbox: InboxKey<'_>,
-    (until, identity): (Timestamp, u128),
-    exists: bool,
-) {
+pub(crate) fn set_hook_id(overlay: &mut Overlay, inbox: InboxKey<'_>, until: Timestamp, identity: u128, exists: bool) {
     let key = inbox.key(HOOK_ID, &[&encode_instant(until), &identity.to_be_bytes()]);
     if exists { overlay.put(EVENTS, key, Vec::new()) } else { overlay.delete(EVENTS, key) }
 }

@@ -66,7 +66,8 @@ pub(crate) fn delete_indexed_run(overlay: &mut Overlay, run: &Run, namespace: &s
 /// Iterates over a namespace's runs in one final state from `since` up to `before`, newest first.
 pub(crate) fn indexed_runs<'a>(
     read: &'a dyn Read,
-    (partition, namespace): (Partition, &str),
+    partition: Partition,
+    namespace: &str,
     state: RunState,
     since: Timestamp,
     before: RunPosition,

@@ -129,7 +129,8 @@ pub(crate) fn named_rows<T: NamedRow>(
 pub(crate) fn set_named_row<T: NamedRow>(
     overlay: &mut Overlay,
     partition: Partition,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
     row: Option<&T>,
 ) {
     set(overlay, SOURCES, key::<T>(partition, namespace, name), row);
@@ -149,7 +150,8 @@ pub(crate) fn delete_named_rows<T: NamedRow>(
 pub(crate) fn alerts(
     read: &dyn Read,
     partition: Partition,
-    (namespace, rule): (&str, &str),
+    namespace: &str,
+    rule: &str,
     max: usize,
 ) -> StoreResult<Vec<Alert>> {
     let prefix = key::<Alert>(partition, namespace, &name_in_rule(rule, ""));
@@ -160,7 +162,8 @@ pub(crate) fn alerts(
 pub(crate) fn kept_messages<'r>(
     read: &'r dyn Read,
     partition: Partition,
-    (namespace, source): (&str, &str),
+    namespace: &str,
+    source: &str,
     from: u64,
 ) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'r> {
     let key = |name: String| key::<KeptMessage>(partition, namespace, &name);

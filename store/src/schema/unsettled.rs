@@ -31,7 +31,8 @@ pub(crate) fn is_unsettled(read: &dyn Read, namespace: &str, run: &Run) -> Store
 /// Returns the oldest run of the first task from `from` on that has one.
 pub(crate) fn next_unsettled(
     read: &dyn Read,
-    (partition, namespace): (Partition, &str),
+    partition: Partition,
+    namespace: &str,
     from: TaskId,
 ) -> StoreResult<Option<(TaskId, RunId)>> {
     let prefix = kind_key(partition, 0, namespace, &[]);

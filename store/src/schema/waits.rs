@@ -138,7 +138,7 @@ pub(crate) fn waits(
     max: usize,
 ) -> StoreResult<Vec<Wait>> {
     let kind = if key.is_some() { WAITER } else { INTEREST };
-    let rows = listener.inbox.scan_numbers(read, (kind, &listener.prefix(key)), from, false).take(max);
+    let rows = listener.inbox.scan_numbers(read, kind, &listener.prefix(key), from, false).take(max);
     rows.map(|row| row.and_then(|(from, value)| Ok(Wait { key, from, waiter: decode(&value)? }))).collect()
 }
 
@@ -147,9 +147,10 @@ pub(crate) fn kept_event(
     read: &dyn Read,
     listener: ListenerKey<'_>,
     key: EventKey,
-    (from, taken): (u64, &[u64]),
+    from: u64,
+    taken: &[u64],
 ) -> StoreResult<Option<(u64, Json)>> {
-    let mut rows = listener.inbox.scan_numbers(read, (KEPT, &listener.prefix(Some(key))), from..u64::MAX, false);
+    let mut rows = listener.inbox.scan_numbers(read, KEPT, &listener.prefix(Some(key)), from..u64::MAX, false);
     let row = rows.find(|row| row.as_ref().map_or(true, |(number, _)| !taken.contains(number))).transpose()?;
     row.map(|(number, value)| Ok((number, decode::<RunBlobRow>(&value)?.json))).transpose()
 }
@@ -161,7 +162,7 @@ pub(crate) fn kept_events(
     numbers: Range<u64>,
     max: usize,
 ) -> StoreResult<Vec<(u64, EventKey)>> {
-    let rows = listener.inbox.scan_numbers(read, (KEPT_ORDER, &listener.prefix(None)), numbers, false).take(max);
+    let rows = listener.inbox.scan_numbers(read, KEPT_ORDER, &listener.prefix(None), numbers, false).take(max);
     rows.map(|row| row.and_then(|(number, value)| Ok((number, decode::<KeptKey>(&value)?.0)))).collect()
 }
 

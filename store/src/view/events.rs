@@ -83,7 +83,7 @@ impl View {
         source: &str,
         from: u64,
     ) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'v> {
-        schema::kept_messages(self.read(), self.partition(), (namespace, source), from)
+        schema::kept_messages(self.read(), self.partition(), namespace, source, from)
     }
 
     /// Reads a hook or a source, or a broker from the empty namespace.
@@ -93,7 +93,7 @@ impl View {
 
     /// Reads the first `max` alerts of a rule that are firing.
     pub fn alerts(&self, namespace: &str, rule: &str, max: usize) -> StoreResult<Vec<Alert>> {
-        schema::alerts(self.read(), self.partition(), (namespace, rule), max)
+        schema::alerts(self.read(), self.partition(), namespace, rule, max)
     }
 
     pub fn alert(&self, namespace: &str, rule: &str, subject: &AlertSubject) -> StoreResult<Option<Alert>> {

@@ -138,7 +138,7 @@ impl View {
             versions: versions.collect::<StoreResult<_>>()?,
             live: runs(schema::LIVE)?,
             finished: runs(schema::RUNS)?,
-            delayed: schema::delayed_jobs(self.read(), self.partition(), (RunId(0), RunId(u64::MAX)), false)
+            delayed: schema::delayed_jobs(self.read(), self.partition(), RunId(0), RunId(u64::MAX), false)
                 .map(|job| job.map(|job| (job.id, job)))
                 .collect::<StoreResult<_>>()?,
             ledger: BTreeMap::new(),

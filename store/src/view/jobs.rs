@@ -31,7 +31,7 @@ impl View {
         after: Option<RunPosition>,
         max: usize,
     ) -> StoreResult<Vec<DelayedJob>> {
-        schema::delayed_jobs_of(self.read(), task.id, (after, None), false).take(max).collect()
+        schema::delayed_jobs_of(self.read(), task.id, after, None, false).take(max).collect()
     }
 
     /// Like [`Self::runs_of`], but begins with the task's delayed jobs, the latest first.
@@ -44,7 +44,7 @@ impl View {
             }
             Some(_) => return self.runs_of(task.id, query),
         };
-        let jobs = schema::delayed_jobs_of(self.read(), task.id, (None, before), true).take(query.max);
+        let jobs = schema::delayed_jobs_of(self.read(), task.id, None, before, true).take(query.max);
         let mut items = jobs.map(|job| Ok(job?.to_run(task))).collect::<StoreResult<Vec<_>>>()?;
         if let Some(last) = items.get(query.max - 1) {
             let next =

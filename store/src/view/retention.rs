@@ -177,7 +177,7 @@ impl View {
 
     fn is_kept_failure(&self, run: &Run, task: &TaskState, now: Timestamp) -> StoreResult<bool> {
         let retention_of = |queue: &[u8]| Ok(schema::queue(self.read(), queue)?.and_then(|row| row.settings.retention));
-        dead_letters::is_kept(self.read(), (run, task), now, retention_of)
+        dead_letters::is_kept(self.read(), run, task, now, retention_of)
     }
 
     /// Returns whether the parent or a retry of a run may still undo or continue it.

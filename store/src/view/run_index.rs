@@ -148,8 +148,15 @@ impl View {
         ids: Range<RunId>,
         newest_first: bool,
     ) -> Runs<'_> {
-        let place = (self.partition(), filter.namespace.as_str());
-        let ids = schema::labelled_runs(self.read(), place, (&label.0, &label.1), ids, newest_first);
+        let ids = schema::labelled_runs(
+            self.read(),
+            self.partition(),
+            &filter.namespace,
+            &label.0,
+            &label.1,
+            ids,
+            newest_first,
+        );
         Box::new(in_batches(ids, |ids| lookups::runs_or_delayed(self.read(), &ids)))
     }
 
@@ -161,12 +168,12 @@ impl View {
         if let Some(label) = filter.run_labels.first() {
             return Ok(vec![Box::new(self.labelled(filter, label, RunId(0)..cursor.live_before, true).map(candidate))]);
         }
-        let place = (self.partition(), filter.namespace.as_str());
         let since = filter.since.unwrap_or(Timestamp::MIN);
         let only_delayed = filter.delayed == Some(true);
         let finished =
             RunState::FINISHED.into_iter().filter(|state| selects(filter, *state) && !only_delayed).map(|state| {
-                let rows = schema::indexed_runs(self.read(), place, state, since, cursor.before);
+                let rows =
+                    schema::indexed_runs(self.read(), self.partition(), &filter.namespace, state, since, cursor.before);
                 Box::new(rows.map(|row| row.map(|(position, task)| Candidate { position, task, live: None })))
                     as Candidates<'_>
             });

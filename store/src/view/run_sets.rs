@@ -157,7 +157,7 @@ impl View {
         for row in schema::ledger_rows_after(self.read(), task.id, None) {
             ids.extend(row?.1.run());
         }
-        for job in schema::delayed_jobs_of(self.read(), task.id, (None, None), false) {
+        for job in schema::delayed_jobs_of(self.read(), task.id, None, None, false) {
             ids.push(job?.id);
         }
         Ok(Some(ids))

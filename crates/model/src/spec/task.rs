@@ -293,7 +293,7 @@ impl TaskSpec {
         let mut found = Vec::new();
         for (path, target) in targets_mut(&mut self.target) {
             match target {
-                Target::Http(http) => found.extend(webhook_secrets(http, (&path, ".http"), level)),
+                Target::Http(http) => found.extend(webhook_secrets(http, &path, ".http", level)),
                 Target::Exec(exec) => {
                     let variables = exec.env.iter_mut().filter(|(name, _)| secrets::is_secret_variable(name));
                     found.extend(variables.map(|(name, text)| (format!("{path}.exec.env.{name}"), text)));
@@ -306,7 +306,7 @@ impl TaskSpec {
                 | Target::Plugin(_) => {}
             }
         }
-        found.extend(self.callback.iter_mut().flat_map(|http| webhook_secrets(http, ("callback", ""), level)));
+        found.extend(self.callback.iter_mut().flat_map(|http| webhook_secrets(http, "callback", "", level)));
         found
     }
 
@@ -412,9 +412,13 @@ fn targets_mut(target: &mut Target) -> impl Iterator<Item = (Cow<'static, str>, 
     own.into_iter().chain(steps.into_iter().map(|(path, target)| (Cow::Owned(path), target)))
 }
 
-/// Returns a webhook's secrets and credential headers. The two parts of `path` make up the webhook's own path.
-fn webhook_secrets<'a>(http: &'a mut HttpTarget, path: (&str, &str), level: Level) -> Vec<(String, &'a mut String)> {
-    let (owner, field) = path;
+/// Returns a webhook's secrets and credential headers. `owner` and `field` make up the webhook's own path.
+fn webhook_secrets<'a>(
+    http: &'a mut HttpTarget,
+    owner: &str,
+    field: &str,
+    level: Level,
+) -> Vec<(String, &'a mut String)> {
     let signing = http.signing_secret.as_mut().map(|text| (format!("{owner}{field}.signing_secret"), text));
     let headers = http.headers.iter_mut().filter(|(name, _)| secrets::is_secret_header(name, level));
     let client = http.oauth2.as_mut();

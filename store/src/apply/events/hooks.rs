@@ -19,9 +19,9 @@ impl Apply<'_> {
             return reject(Code::HookNotFound, format!("there is no hook {name:?}"));
         };
         self.check_count::<HookSpec>(namespace, change, limits::HOOKS)?;
-        schema::set_named_row(self.overlay, self.partition, (namespace, name), hook);
+        schema::set_named_row(self.overlay, self.partition, namespace, name, hook);
         if hook.is_none() && self.level().has(Rule::HookCounts) {
-            schema::set_named_row::<HookCounts>(self.overlay, self.partition, (namespace, name), None);
+            schema::set_named_row::<HookCounts>(self.overlay, self.partition, namespace, name, None);
         }
         Ok(Reply::Stored(change))
     }
@@ -61,7 +61,7 @@ impl Apply<'_> {
         if self.named_row::<HookSpec>(namespace, hook)?.is_some() {
             let mut counts = self.named_row(namespace, hook)?.unwrap_or_default();
             change(&mut counts);
-            schema::set_named_row(self.overlay, self.partition, (namespace, hook), Some(&counts));
+            schema::set_named_row(self.overlay, self.partition, namespace, hook, Some(&counts));
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Apply<'_> {
         let window = self.cached.namespaces[namespace].row.quota().window();
         let key = self.inbox_key(namespace);
         let until = self.time.saturating_add(limits::HOOK_IDS_KEPT.max(window));
-        schema::set_hook_id(self.overlay, key, (until, identity), true);
+        schema::set_hook_id(self.overlay, key, until, identity, true);
         self.inbox_mut(namespace).hook_ids.add(until);
         until
     }
@@ -86,7 +86,7 @@ impl Apply<'_> {
                 self.inbox_mut(namespace).hook_ids.first = Some(until);
                 return Ok(until <= self.time);
             }
-            schema::set_hook_id(self.overlay, key, (until, identity), false);
+            schema::set_hook_id(self.overlay, key, until, identity, false);
             self.inbox_mut(namespace).hook_ids.remove();
             // The event may have been sent again since.
             let is_same = |latest: AcceptedEvent| *latest.kept_until == Some(until);

@@ -78,7 +78,7 @@ impl Apply<'_> {
         from: u64,
         taken: &[u64],
     ) -> StoreResult<Option<(u64, Json)>> {
-        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, (from, taken))
+        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, from, taken)
     }
 
     /// Returns whether an event that was accepted by this time has yet to be matched.

@@ -14,9 +14,6 @@ use crate::apply::tasks::history::push_bounded;
 use crate::error::StoreResult;
 use crate::schema;
 
-/// A source's namespace and name.
-type Name<'a> = (&'a str, &'a str);
-
 impl Apply<'_> {
     pub(super) fn record_read(&mut self, namespace: &str, read: &SourceRead) -> ApplyResult {
         let is_current = |row: &SourceRow| {
@@ -49,7 +46,7 @@ impl Apply<'_> {
                 }
             }
         }
-        schema::set_named_row(self.overlay, self.partition, (namespace, &read.name), Some(&row));
+        schema::set_named_row(self.overlay, self.partition, namespace, &read.name, Some(&row));
         Ok(Reply::Revision(row.revision))
     }
 
@@ -70,7 +67,7 @@ impl Apply<'_> {
         let mut results = self.accept_events(namespace, events, sender)?.into_iter();
         for number in &read.superseded {
             if let Some(kept) = self.named_row::<KeptMessage>(namespace, &schema::numbered_name(&read.name, *number))? {
-                self.remove_message((namespace, &read.name), row, &kept);
+                self.remove_message(namespace, &read.name, row, &kept);
                 count_replay(row);
             }
         }
@@ -91,7 +88,7 @@ impl Apply<'_> {
                     let whole =
                         message.as_ref().map_or_else(|_| unreadable.next().cloned(), |event| Some(message_of(event)));
                     if let Some(message) = whole.filter(|_| records_progress) {
-                        self.keep_message((namespace, &read.name), row, rejection, message)?;
+                        self.keep_message(namespace, &read.name, row, rejection, message)?;
                     }
                 }
             }
@@ -111,7 +108,8 @@ impl Apply<'_> {
     /// Keeps a message, at the expense of the oldest if need be. A holder stops before that would lose one.
     fn keep_message(
         &mut self,
-        name: Name<'_>,
+        namespace: &str,
+        source: &str,
         row: &mut SourceRow,
         rejection: RejectedMessage,
         message: BrokerMessage,
@@ -121,20 +119,21 @@ impl Apply<'_> {
         counts.count = counts.count + 1;
         counts.next = counts.next + 1;
         counts.bytes += kept.message.bytes() as u64;
-        let row_name = schema::numbered_name(name.1, kept.number);
-        schema::set_named_row(self.overlay, self.partition, (name.0, &row_name), Some(&kept));
+        let row_name = schema::numbered_name(source, kept.number);
+        schema::set_named_row(self.overlay, self.partition, namespace, &row_name, Some(&kept));
         while row.details.kept.count > limits::KEPT_MESSAGES || row.details.kept.bytes > limits::KEPT_MESSAGES_BYTES {
-            let oldest = schema::kept_messages(&self.read(), self.partition, name, row.details.kept.first).next();
+            let oldest =
+                schema::kept_messages(&self.read(), self.partition, namespace, source, row.details.kept.first).next();
             let Some(oldest) = oldest.transpose()? else { break };
-            self.remove_message(name, row, &oldest);
+            self.remove_message(namespace, source, row, &oldest);
             row.details.kept.first = oldest.number + 1;
         }
         Ok(())
     }
 
-    fn remove_message(&mut self, (namespace, source): Name<'_>, row: &mut SourceRow, kept: &KeptMessage) {
+    fn remove_message(&mut self, namespace: &str, source: &str, row: &mut SourceRow, kept: &KeptMessage) {
         let name = schema::numbered_name(source, kept.number);
-        schema::set_named_row::<KeptMessage>(self.overlay, self.partition, (namespace, &name), None);
+        schema::set_named_row::<KeptMessage>(self.overlay, self.partition, namespace, &name, None);
         row.rejects.retain(|listed| *listed != kept.rejection);
         let counts = &mut row.details.kept;
         counts.count = counts.count - 1;
@@ -174,11 +173,11 @@ impl Apply<'_> {
                 }
                 None => {}
             }
-            self.remove_message((namespace, source), &mut row, kept);
+            self.remove_message(namespace, source, &mut row, kept);
             row.details.streak = RejectStreak::default();
             done = done + 1;
         }
-        schema::set_named_row(self.overlay, self.partition, (namespace, source), Some(&row));
+        schema::set_named_row(self.overlay, self.partition, namespace, source, Some(&row));
         Ok(Reply::Lines { done })
     }
 }

@@ -46,7 +46,7 @@ impl Apply<'_> {
                 return reject(Code::BrokerInUse, message);
             }
         }
-        schema::set_named_row(self.overlay, self.partition, ("", name), broker);
+        schema::set_named_row(self.overlay, self.partition, "", name, broker);
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(change))
     }
@@ -86,7 +86,7 @@ impl Apply<'_> {
                 None
             }
         };
-        schema::set_named_row(self.overlay, self.partition, (namespace, name), row.as_ref());
+        schema::set_named_row(self.overlay, self.partition, namespace, name, row.as_ref());
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(change))
     }
@@ -137,13 +137,13 @@ impl Apply<'_> {
         if let Some(broker) = self.named_row("", &source.spec.broker)?.filter(has_sessions) {
             let name = source.id.0.to_string();
             let session = AbandonedSession { since: self.time, broker, source };
-            schema::set_named_row(self.overlay, self.partition, ("", &name), Some(&session));
+            schema::set_named_row(self.overlay, self.partition, "", &name, Some(&session));
         }
         Ok(())
     }
 
     pub(super) fn forget_session(&mut self, source: LogPosition) -> u32 {
-        schema::set_named_row::<AbandonedSession>(self.overlay, self.partition, ("", &source.0.to_string()), None);
+        schema::set_named_row::<AbandonedSession>(self.overlay, self.partition, "", &source.0.to_string(), None);
         self.emit(Effect::SourcesChanged);
         1
     }
@@ -170,7 +170,7 @@ impl Apply<'_> {
         details.caught_up_in = None;
         row.revision = self.next_log_position();
         row.error = None;
-        schema::set_named_row(self.overlay, self.partition, (namespace, name), Some(&row));
+        schema::set_named_row(self.overlay, self.partition, namespace, name, Some(&row));
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(Stored::Updated))
     }

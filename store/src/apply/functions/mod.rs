@@ -95,7 +95,7 @@ impl Apply<'_> {
         journal.open.extend(row.is_open().then_some(row.position));
         journal.partial.extend((row.is_partial && !row.is_final()).then_some(row.position));
         if row.awaits_signal() != old.is_some_and(JournalRow::awaits_signal) {
-            schema::list_approval(self.overlay, &journal.namespace, (row.run, row.position), row.awaits_signal());
+            schema::list_approval(self.overlay, &journal.namespace, row.run, row.position, row.awaits_signal());
         }
         schema::put_journal_row(self.overlay, journal.id, row, old.is_none());
     }

@@ -123,7 +123,7 @@ impl Apply<'_> {
             return self.is_retained_dead_letter(run, task);
         }
         let retention_of = |queue: &[u8]| Ok(self.queue_settings(queue).and_then(|settings| settings.retention));
-        dead_letters::is_kept(&self.read(), (run, task), self.time, retention_of)
+        dead_letters::is_kept(&self.read(), run, task, self.time, retention_of)
     }
 
     /// See [`dead_letters::is_retained`].

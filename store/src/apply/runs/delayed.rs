@@ -41,7 +41,7 @@ impl Apply<'_> {
         {
             return Ok(false);
         }
-        let first = schema::delayed_jobs_of(&self.read(), task.id, (None, None), false).next().transpose()?;
+        let first = schema::delayed_jobs_of(&self.read(), task.id, None, None, false).next().transpose()?;
         Ok(first.is_some_and(|job| job.due_at <= self.time))
     }
 
@@ -150,7 +150,7 @@ impl Apply<'_> {
     fn start_in_order(&mut self, mut task: TaskState, budget: &mut usize) -> ApplyResult<()> {
         let id = task.id;
         while *budget > 0 && !(self.buffers_jobs(&task) && self.buffer_is_full(&task)?) {
-            let first = schema::delayed_jobs_of(&self.read(), id, (None, None), false).next().transpose()?;
+            let first = schema::delayed_jobs_of(&self.read(), id, None, None, false).next().transpose()?;
             let Some(job) = first.filter(|job| job.due_at <= self.time) else { return Ok(()) };
             *budget -= 1;
             self.start_job(task, &job)?;
@@ -231,7 +231,7 @@ impl Apply<'_> {
                 format!("{count} delayed jobs are still to be cancelled; try again shortly"),
             );
         }
-        let jobs = schema::delayed_jobs_of(&self.read(), task, (None, None), false).collect::<StoreResult<Vec<_>>>()?;
+        let jobs = schema::delayed_jobs_of(&self.read(), task, None, None, false).collect::<StoreResult<Vec<_>>>()?;
         jobs.iter().try_for_each(|job| self.cancel_job(job).map(drop))?;
         Ok(true)
     }

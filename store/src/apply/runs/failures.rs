@@ -63,7 +63,7 @@ impl Apply<'_> {
             {
                 break;
             }
-            let oldest = schema::failures(&self.read(), (self.partition, namespace), failed_since).next();
+            let oldest = schema::failures(&self.read(), self.partition, namespace, failed_since).next();
             let Some(oldest) = oldest.transpose()? else { break };
             sometimes!(DeadLetterEvicted);
             let run = schema::required_finished_run(&self.read(), oldest)?;

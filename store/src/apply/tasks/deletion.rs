@@ -103,7 +103,7 @@ impl Apply<'_> {
             schema::put_deletion(self.overlay, id, Deletion { checked_from: Some(*last) });
         }
         let read = self.read();
-        let jobs = schema::delayed_jobs_of(&read, id, (None, None), false).take(step - rows.len());
+        let jobs = schema::delayed_jobs_of(&read, id, None, None, false).take(step - rows.len());
         let jobs = jobs.collect::<StoreResult<Vec<_>>>()?;
         jobs.iter().try_for_each(|job| self.cancel_job(job).map(drop))?;
         if rows.len() + jobs.len() == step {

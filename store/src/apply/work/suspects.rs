@@ -19,9 +19,10 @@ impl Apply<'_> {
         let Some(queue) = queue.filter(|_| run.may_kill_workers() && self.level().has(Rule::CrashLoopGuard)) else {
             return Ok(Some(run));
         };
-        let holder = (worker.namespace.as_str(), worker.name.as_str());
-        if schema::suspect_run(&self.read(), self.partition, holder)?.is_none() {
-            schema::set_suspect_run(self.overlay, self.partition, holder, Some(run.id));
+        let namespace = worker.namespace.as_str();
+        let holder = worker.name.as_str();
+        if schema::suspect_run(&self.read(), self.partition, namespace, holder)?.is_none() {
+            schema::set_suspect_run(self.overlay, self.partition, namespace, holder, Some(run.id));
             return Ok(Some(run));
         }
         self.free_lease_slot(&worker.namespace, queue);
@@ -32,9 +33,10 @@ impl Apply<'_> {
     /// Lets a worker take another suspect run, if this lease, which ends, was for one.
     pub(super) fn forget_suspect(&mut self, run: &Run) -> StoreResult<()> {
         let Some((work, lease)) = run.work.as_ref().zip(run.lease()).filter(|_| run.attempt > 2) else { return Ok(()) };
-        let holder = (work.route.namespace.as_str(), lease.worker.as_str());
-        if schema::suspect_run(&self.read(), self.partition, holder)? == Some(run.id) {
-            schema::set_suspect_run(self.overlay, self.partition, holder, None);
+        let namespace = work.route.namespace.as_str();
+        let holder = lease.worker.as_str();
+        if schema::suspect_run(&self.read(), self.partition, namespace, holder)? == Some(run.id) {
+            schema::set_suspect_run(self.overlay, self.partition, namespace, holder, None);
         }
         Ok(())
     }
