@@ -53,7 +53,7 @@ mod tests {
         let mut read = 0;
         while let Some(next_cursor) = view.scrub(cursor, 0).unwrap() {
             cursor = next_cursor;
-            read = read + 1;
+            read += 1;
         }
         assert_eq!(read, all);
         assert_eq!(view.scrub(ScrubCursor::default(), usize::MAX).unwrap(), None);

@@ -190,7 +190,7 @@ proptest! {
             while let Some(next) = plan_with(&holidays, &covered).firings(now).next().filter(|next| next.scheduled_at <= until) {
                 plan_with(&holidays, &covered).cover(next.scheduled_at, &mut covered);
                 now = next.scheduled_at;
-                fires = fires + 1;
+                fires += 1;
             }
             now = until;
             reports += plan_with(&holidays, &covered).dropped_by(&plan_with(&new, &covered), now).len();

@@ -60,7 +60,7 @@ pub struct TimedRows {
 
 impl TimedRows {
     pub fn add(&mut self, at: Timestamp) {
-        self.count = self.count + 1;
+        self.count += 1;
         self.first = Some(self.first.map_or(at, |first| first.min(at)));
     }
 

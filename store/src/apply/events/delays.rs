@@ -190,7 +190,7 @@ impl Apply<'_> {
                 self.save_task(&task);
             }
             from = id;
-            done = done + 1;
+            done += 1;
         }
     }
 }

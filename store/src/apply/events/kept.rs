@@ -127,7 +127,7 @@ impl Apply<'_> {
                 self.save_task(&task);
             }
             from = id;
-            done = done + 1;
+            done += 1;
         }
         Ok(done as u32)
     }
@@ -152,8 +152,8 @@ impl Apply<'_> {
                 self.inbox_mut(namespace).dropped += 1;
             }
             from = id;
-            bytes = bytes + kept.event.event.bytes();
-            done = done + 1;
+            bytes += kept.event.event.bytes();
+            done += 1;
         }
     }
 
@@ -177,7 +177,7 @@ impl Apply<'_> {
                 continue;
             };
             next = Some((state, id.successor()));
-            bytes = bytes + row.len();
+            bytes += row.len();
             match self.undeleted_task(id.task)? {
                 Some(_) => {}
                 None if state == Delayed => {
@@ -284,8 +284,8 @@ impl Apply<'_> {
                 self.remove_kept(namespace, Unfired, *id, &kept)?;
             }
             sometimes!(MatchReplayed);
-            task.details.matches.unfired = task.details.matches.unfired - 1;
-            done = done + 1;
+            task.details.matches.unfired -= 1;
+            done += 1;
         }
         self.save_task(&task);
         Ok(Reply::Lines { done })

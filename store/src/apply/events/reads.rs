@@ -40,8 +40,8 @@ impl Apply<'_> {
                 details.warning = read.warning.clone();
                 details.client_id = details.client_id.take().or_else(|| read.client_id.clone());
                 for gap in &read.gaps {
-                    details.gap_count = details.gap_count + 1;
-                    details.lost = details.lost + gap.messages.unwrap_or(0);
+                    details.gap_count += 1;
+                    details.lost += gap.messages.unwrap_or(0);
                     push_bounded(&mut details.gaps, gap.clone(), limits::REJECTS_KEPT);
                 }
             }
@@ -116,8 +116,8 @@ impl Apply<'_> {
     ) -> StoreResult<()> {
         let counts = &mut row.details.kept;
         let kept = KeptMessage { number: counts.next, rejection, message };
-        counts.count = counts.count + 1;
-        counts.next = counts.next + 1;
+        counts.count += 1;
+        counts.next += 1;
         counts.bytes += kept.message.bytes() as u64;
         let row_name = schema::numbered_name(source, kept.number);
         schema::set_named_row(self.overlay, self.partition, namespace, &row_name, Some(&kept));
@@ -136,8 +136,8 @@ impl Apply<'_> {
         schema::set_named_row::<KeptMessage>(self.overlay, self.partition, namespace, &name, None);
         row.rejects.retain(|listed| *listed != kept.rejection);
         let counts = &mut row.details.kept;
-        counts.count = counts.count - 1;
-        counts.bytes = counts.bytes - kept.message.bytes() as u64;
+        counts.count -= 1;
+        counts.bytes -= kept.message.bytes() as u64;
         counts.first = if counts.count == 0 { counts.next } else { counts.first };
     }
 
@@ -175,7 +175,7 @@ impl Apply<'_> {
             }
             self.remove_message(namespace, source, &mut row, kept);
             row.details.streak = RejectStreak::default();
-            done = done + 1;
+            done += 1;
         }
         schema::set_named_row(self.overlay, self.partition, namespace, source, Some(&row));
         Ok(Reply::Lines { done })
@@ -192,7 +192,7 @@ fn delivery_of(source: &SourceRow, stored_at: Option<Timestamp>) -> Option<u128>
 /// Counts a rejected message as one that was read again.
 fn count_replay(row: &mut SourceRow) {
     row.rejected = row.rejected.saturating_sub(1);
-    row.details.kept.replayed = row.details.kept.replayed + 1;
+    row.details.kept.replayed += 1;
 }
 
 /// Returns the earliest and the latest time at which a message was sent.

@@ -26,8 +26,8 @@ impl Apply<'_> {
         self.evict_failures(namespace, bytes)?;
         schema::set_failure(self.overlay, namespace, run, Some(&FailureRow { bytes }));
         self.update_job_counts(namespace, |counts| {
-            counts.failed = counts.failed + 1;
-            counts.failed_bytes = counts.failed_bytes + bytes;
+            counts.failed += 1;
+            counts.failed_bytes += bytes;
             counts.failed_since = counts.failed_since.min(run.finished_at.unwrap_or_default());
         })?;
         if run.details.is_counted {
@@ -44,8 +44,8 @@ impl Apply<'_> {
         let Some(FailureRow { bytes }) = schema::failure(&self.read(), namespace, run)? else { return Ok(false) };
         schema::set_failure(self.overlay, namespace, run, None);
         self.update_job_counts(namespace, |counts| {
-            counts.failed = counts.failed - 1;
-            counts.failed_bytes = counts.failed_bytes - bytes;
+            counts.failed -= 1;
+            counts.failed_bytes -= bytes;
         })?;
         if run.details.is_counted {
             self.update_task_counts(run.task, |counts| counts.failed -= 1)?;
@@ -69,7 +69,7 @@ impl Apply<'_> {
             let run = schema::required_finished_run(&self.read(), oldest)?;
             self.remove_dead_letter(&run, namespace)?;
             self.update_job_counts(namespace, |counts| {
-                counts.evicted = counts.evicted + 1;
+                counts.evicted += 1;
                 counts.failed_since = run.finished_at.unwrap_or_default();
             })?;
             self.record_activity(namespace, |activity| activity.evicted += 1);

@@ -177,10 +177,10 @@ impl Apply<'_> {
                 self.continue_part(part_task, earlier, parent_spec, own_payload.as_ref())?;
             }
             first = first.or(Some(part_task));
-            count = count + 1;
+            count += 1;
         }
         if let Some(parts) = run.flow.as_mut().and_then(|flow| flow.parts.as_mut()) {
-            parts.made = parts.made + visited;
+            parts.made += visited;
             parts.succeeded = parts.succeeded + visited - count;
             parts.tasks.extend(first.map(|first| (first, count)));
         }

@@ -110,7 +110,7 @@ impl Apply<'_> {
         task.last_ended = self.time;
         let key = LedgerKey { task: task.id, scheduled_at: at, origin: Origin::Schedule };
         self.add_ledger_entry(task, key, &LedgerRow::Missed { reason, run: run.id });
-        task.version_lines = task.version_lines + 1;
+        task.version_lines += 1;
         task.open_line = None;
         Ok(())
     }

@@ -26,8 +26,8 @@ impl Apply<'_> {
         let mut done = 0;
         for id in self.live_run_ids(after, max_rows as usize)? {
             last = Some(id);
-            rows = rows + 1;
-            done = done + 1;
+            rows += 1;
+            done += 1;
             if let Some(run) = schema::workflow_run(&self.read(), id)? {
                 for step in run.active.iter() {
                     rows += 1;

@@ -222,7 +222,7 @@ impl Driver<'_, '_> {
             }
             Verdict::Skip(why) => {
                 row.kept = is_keeping;
-                self.run.kept = self.run.kept + u32::from(is_keeping);
+                self.run.kept += u32::from(is_keeping);
                 return self.end(key, row, StepState::Skipped, why);
             }
             Verdict::Block(why) => return self.end(key, row, StepState::Blocked, why),

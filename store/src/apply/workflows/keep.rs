@@ -43,7 +43,7 @@ impl Driver<'_, '_> {
         }
         let Some(mut copy) = self.copy_row(&source, &old, from, result, key)? else { return Ok(()) };
         sometimes!(StepKept);
-        self.run.kept = self.run.kept + 1;
+        self.run.kept += 1;
         copy.history.newest_before = row.history.newest_before;
         if (copy.items.is_some() || old.signal().is_some())
             && let Some(input) = schema::step_value(&self.apply.read(), source.id, from, StepValue::Input)?

@@ -261,8 +261,8 @@ impl Driver<'_, '_> {
         match ended {
             Some(ended) => counts.shift(1, StepState::Running, ended.stage.state()),
             None => {
-                counts.total = counts.total + 1;
-                counts.running = counts.running + 1;
+                counts.total += 1;
+                counts.running += 1;
             }
         }
         all.started_at.get_or_insert(self.apply.time);

@@ -135,7 +135,7 @@ impl<'de> Visitor<'de> for DepthVisitor {
             items.next_element().map_err(|error| prepend_path(format_args!("[{index}]"), error))?
         {
             deepest = depth.max(deepest);
-            index = index + 1;
+            index += 1;
         }
         Ok(Depth(deepest + 1))
     }
