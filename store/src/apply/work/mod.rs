@@ -360,19 +360,7 @@ impl Apply<'_> {
     ) -> ApplyResult<CompleteReply> {
         let mut live = schema::overlaid_live_run(self.overlay, run, item.run)?;
         let Some(mut run) = live.take_if(|run| self.holds_lease(run, item.token, worker)) else {
-            let stored = match live {
-                Some(run) => Some(run),
-                None => schema::finished_run(&self.read(), item.run)?,
-            };
-            return Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
-                Some(stored) if item.is_late_result(&stored, &worker.name) => {
-                    let state = stored.state;
-                    self.take_late_result(stored, item, worker)?;
-                    CompleteReply::Taken(state)
-                }
-                Some(stored) => reply(&self.read(), &stored, item)?,
-                None => CompleteReply::Lost,
-            });
+            return self.complete_without_lease(item, live, worker);
         };
         if matches!(item.result, Completion::Succeeded { .. })
             && !run.details.has_no_grace
@@ -385,15 +373,15 @@ impl Apply<'_> {
             let released = Some(item.token);
             run.work.iter_mut().for_each(|work| work.released = released);
         }
+        let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
         // A handler may return early because it was cancelled, so its result shows only that it has stopped.
         if run.details.has_no_grace {
-            if !matches!(item.result, Completion::Declined | Completion::Unhandled) {
+            if !is_declined {
                 self.note_interruption(&mut run)?;
             }
             return Ok(CompleteReply::Taken(self.end_run_after_stop(run)?));
         }
         // Any worker that has started the run could read its payload.
-        let is_declined = matches!(item.result, Completion::Declined | Completion::Unhandled);
         let refusals = if is_declined { None } else { take_refusals(&mut run) };
         if item.result.is_unreadable()
             && let least_wait = self.least_unreadable_wait(&run)?
@@ -420,29 +408,7 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Failed, AttemptReport::error(error))?
             }
             Completion::Released | Completion::Declined | Completion::Postponed(_) | Completion::Unhandled => {
-                let is_from_handler =
-                    run.node().is_some() && item.result.delay().is_some() && self.level().has(Rule::HandlersAsWorkers);
-                let has_stored_steps =
-                    run.details.journal.is_some() && run.work.as_ref().is_some_and(|work| work.begun);
-                let has_started =
-                    is_from_handler || (!is_declined && (self.has_worker_started(&run) || has_stored_steps));
-                run.work.iter_mut().for_each(|work| work.begun |= has_started);
-                run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
-                if has_started {
-                    self.keep_for_durable_handlers(&mut run);
-                    self.note_interruption(&mut run)?;
-                }
-                if has_started && self.level().has(Rule::CrashLoopGuard) {
-                    let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
-                    run.details.restarts = Some((run.attempt, restarts));
-                }
-                let delay = match item.result {
-                    Completion::Unhandled if !self.exclude_handlers(&mut run, worker)? => limits::UNHANDLED_DELAY,
-                    _ => item.result.delay().unwrap_or_default(),
-                };
-                // A run that cannot start again by its deadline ends just after it.
-                let left = run.ends_by().map_or(Millis(u64::MAX), |deadline| Millis(deadline.since(self.time).0 + 1));
-                self.requeue_after(run, delay.min(left))?;
+                self.take_back_run(run, item, worker, is_declined)?;
                 RunState::Pending
             }
             Completion::Succeeded { output } => {
@@ -456,14 +422,7 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Succeeded, AttemptReport::default())?
             }
             Completion::Failed { error, retry, prepared } => {
-                let mut store = |kind, text: &Option<String>| {
-                    let text = text.as_deref().map(|text| Json::from_value(&text.into()));
-                    text.inspect(|text| schema::put_run_blob(self.overlay, run.id, kind, text)).is_some()
-                };
-                let has_stack = store(RunBlob::Stack, &item.stack);
-                let has_output_tail = store(RunBlob::OutputTail, &item.output_tail);
-                run.details.has_stack |= has_stack;
-                run.details.has_output_tail |= has_output_tail;
+                self.store_failure_texts(&mut run, item);
                 // A function that cannot read its payload has not reached its stored steps.
                 if *retry == RetryAsked::Never || (*retry == RetryAsked::Unreadable && run.details.journal.is_none()) {
                     self.set_work_state(&mut run, WorkState::Refused);
@@ -481,6 +440,72 @@ impl Apply<'_> {
             }
         };
         Ok(CompleteReply::Taken(state))
+    }
+
+    /// Applies a completion from a worker that does not hold the run's lease. `live` is the run, unless it has ended.
+    fn complete_without_lease(
+        &mut self,
+        item: &CompleteItem,
+        live: Option<Run>,
+        worker: &WorkerName,
+    ) -> ApplyResult<CompleteReply> {
+        let stored = match live {
+            Some(run) => Some(run),
+            None => schema::finished_run(&self.read(), item.run)?,
+        };
+        Ok(match stored.filter(|run| self.is_visible_to_worker(run, worker)) {
+            Some(stored) if item.is_late_result(&stored, &worker.name) => {
+                let state = stored.state;
+                self.take_late_result(stored, item, worker)?;
+                CompleteReply::Taken(state)
+            }
+            Some(stored) => reply(&self.read(), &stored, item)?,
+            None => CompleteReply::Lost,
+        })
+    }
+
+    /// Requeues a run that its worker has given back, without counting an attempt.
+    fn take_back_run(
+        &mut self,
+        mut run: Run,
+        item: &CompleteItem,
+        worker: &WorkerName,
+        is_declined: bool,
+    ) -> ApplyResult<()> {
+        let is_from_handler =
+            run.node().is_some() && item.result.delay().is_some() && self.level().has(Rule::HandlersAsWorkers);
+        let has_stored_steps = run.details.journal.is_some() && run.work.as_ref().is_some_and(|work| work.begun);
+        let has_started = is_from_handler || (!is_declined && (self.has_worker_started(&run) || has_stored_steps));
+        run.work.iter_mut().for_each(|work| work.begun |= has_started);
+        run.details.starts.last_mut().into_iter().for_each(|start| start.released = has_started);
+        if has_started {
+            self.keep_for_durable_handlers(&mut run);
+            self.note_interruption(&mut run)?;
+        }
+        if has_started && self.level().has(Rule::CrashLoopGuard) {
+            let restarts = run.details.restarts_of(run.attempt).saturating_add(1);
+            run.details.restarts = Some((run.attempt, restarts));
+        }
+        let delay = match item.result {
+            Completion::Unhandled if !self.exclude_handlers(&mut run, worker)? => limits::UNHANDLED_DELAY,
+            _ => item.result.delay().unwrap_or_default(),
+        };
+        // A run that cannot start again by its deadline ends just after it.
+        let left = run.ends_by().map_or(Millis(u64::MAX), |deadline| Millis(deadline.since(self.time).0 + 1));
+        self.requeue_after(run, delay.min(left))?;
+        Ok(())
+    }
+
+    /// Stores the stack trace and the end of the log that a worker has sent with a failure.
+    fn store_failure_texts(&mut self, run: &mut Run, item: &CompleteItem) {
+        let mut store = |kind, text: &Option<String>| {
+            let text = text.as_deref().map(|text| Json::from_value(&text.into()));
+            text.inspect(|text| schema::put_run_blob(self.overlay, run.id, kind, text)).is_some()
+        };
+        let has_stack = store(RunBlob::Stack, &item.stack);
+        let has_output_tail = store(RunBlob::OutputTail, &item.output_tail);
+        run.details.has_stack |= has_stack;
+        run.details.has_output_tail |= has_output_tail;
     }
 
     fn end_run_after_stop(&mut self, run: Run) -> ApplyResult<RunState> {
