@@ -138,12 +138,9 @@ fn parse_lines(
 ) -> Vec<Result<Entry, LineError>> {
     let mut zone = time_zone.to_string();
     let mut has_own_zone = false;
-    // The `# name:` and `TZ=` values that await the next task, and a `# name:` that no task followed.
+    // The `# name:` that awaits the next task.
     let mut name = None;
-    let mut tz = None;
-    let mut unused_name = None;
-    // Warnings about variables, to attach to the next task.
-    let mut pending_warnings = Vec::new();
+    let mut pending = PendingWarnings::default();
     let mut lines_by_name: BTreeMap<String, usize> = BTreeMap::new();
     let mut comments: Vec<&str> = Vec::new();
     let mut results = Vec::new();
@@ -157,7 +154,7 @@ fn parse_lines(
         let name_above = name.take();
         let kind = Line::classify(text);
         if !matches!(kind, Line::Task) {
-            unused_name = name_above.clone().or(unused_name);
+            pending.unused_name = name_above.clone().or(pending.unused_name.take());
         }
         let comment = (matches!(kind, Line::Task) && !comments.is_empty()).then(|| comments.join(" "));
         match (&kind, prose(text)) {
@@ -183,35 +180,15 @@ fn parse_lines(
                 }
             }
             Line::Variable(variable, value) => {
-                if variable == "TZ" {
-                    tz = Some(value);
-                }
-                if variable == "RANDOM_DELAY" && value != "0" {
-                    let hint = format!("use `campanile task update NAME --jitter {value}m` to delay a task");
-                    pending_warnings.push(format!("{variable}={value} on line {line}: ignored; {hint}"));
-                }
-                match environment.as_mut().map_or(Ok(None), |environment| environment.set(variable, value)) {
-                    Ok(warning) => {
-                        pending_warnings
-                            .extend(warning.map(|reason| format!("{variable}={value} on line {line}: {reason}")));
-                        continue;
-                    }
+                match pending.set_variable(line, variable, value, environment.as_mut()) {
+                    Ok(()) => continue,
                     Err(reason) => Err(reason),
                 }
             }
             Line::Task => parse_task(text, &zone, dst, environment.as_ref()),
         };
         let result = result.and_then(|Task { schedule, occurs, job, mut warnings }| {
-            warnings.append(&mut pending_warnings);
-            if let Some(tz) = tz.take().filter(|tz| *tz != zone) {
-                warnings.push(format!(
-                    "TZ={tz} affects only commands, and this schedule uses {zone}; set CRON_TZ= to change that"
-                ));
-            }
-            if let Some(name) = unused_name.take() {
-                warnings
-                    .push(format!("`# name: {name}` is ignored: only blank lines may come between it and its task"));
-            }
+            warnings.extend(pending.take_for_task(&zone));
             let is_named = name_above.is_some();
             let name = name_above.unwrap_or_else(|| derived_name(&schedule, &job));
             match lines_by_name.get(&name) {
@@ -228,6 +205,56 @@ fn parse_lines(
         results.push(result.map_err(|message| LineError { line, message }));
     }
     results
+}
+
+/// What the lines above a task have left to warn about.
+#[derive(Default)]
+struct PendingWarnings<'t> {
+    /// Warnings about variables.
+    warnings: Vec<String>,
+    /// The value of `TZ=`.
+    tz: Option<&'t str>,
+    /// A `# name:` that no task followed.
+    unused_name: Option<String>,
+}
+
+impl<'t> PendingWarnings<'t> {
+    /// Sets a variable in the environment, if there is one, and notes what is odd about it.
+    fn set_variable(
+        &mut self,
+        line: usize,
+        variable: &str,
+        value: &'t str,
+        environment: Option<&mut Environment>,
+    ) -> Result<(), String> {
+        if variable == "TZ" {
+            self.tz = Some(value);
+        }
+        if variable == "RANDOM_DELAY" && value != "0" {
+            let hint = format!("use `campanile task update NAME --jitter {value}m` to delay a task");
+            self.warnings.push(format!("{variable}={value} on line {line}: ignored; {hint}"));
+        }
+        if let Some(environment) = environment
+            && let Some(reason) = environment.set(variable, value)?
+        {
+            self.warnings.push(format!("{variable}={value} on line {line}: {reason}"));
+        }
+        Ok(())
+    }
+
+    /// Takes the warnings for a task whose schedule uses `zone`.
+    fn take_for_task(&mut self, zone: &str) -> Vec<String> {
+        let mut warnings = std::mem::take(&mut self.warnings);
+        if let Some(tz) = self.tz.take().filter(|tz| *tz != zone) {
+            warnings.push(format!(
+                "TZ={tz} affects only commands, and this schedule uses {zone}; set CRON_TZ= to change that"
+            ));
+        }
+        if let Some(name) = self.unused_name.take() {
+            warnings.push(format!("`# name: {name}` is ignored: only blank lines may come between it and its task"));
+        }
+        warnings
+    }
 }
 
 enum Line<'t> {
