@@ -33,7 +33,7 @@ impl Apply<'_> {
         if item.action == AttemptAction::Steps {
             return Ok(self.wake_workflow(item)?);
         }
-        let Some(mut run) = schema::live_run(&self.read(), item.run)? else { return Ok(false) };
+        let Some(run) = schema::live_run(&self.read(), item.run)? else { return Ok(false) };
         if run.token != item.expected {
             return Ok(false);
         }
@@ -43,6 +43,11 @@ impl Apply<'_> {
         if item.action == AttemptAction::Retry && run.refusals_expire_at().is_some() {
             return Ok(self.expire_refusals(run)?);
         }
+        self.decide_attempt(run, item.action)
+    }
+
+    /// Applies a decision about the attempt that a live run has or waits for, if the reason for it still holds.
+    fn decide_attempt(&mut self, mut run: Run, action: AttemptAction) -> ApplyResult<bool> {
         let awaits_retry = run.retry_at.is_some();
         let may_give_up = awaits_retry || run.expires_at().is_some() || run.is_in_queue();
         let leased_until = run.lease().map(|lease| lease.until);
@@ -56,7 +61,7 @@ impl Apply<'_> {
         let lost = run.state == RunState::Running && holder_is_gone;
         // The first heartbeat may have arrived since the decision.
         let has_started = run.lease().is_some_and(|lease| lease.confirmed);
-        match self.override_if_cancelled(item.action, &run) {
+        match self.override_if_cancelled(action, &run) {
             AttemptAction::Retry if awaits_retry => {
                 if let Some(wake_at) = run.retry_at.filter(|due| *due > self.time) {
                     // The leader's clock was ahead of log time. The timer's row is still in the time index.
@@ -100,16 +105,7 @@ impl Apply<'_> {
                 self.start_attempt(run, token)?;
             }
             AttemptAction::Cancel if lost && (leased_until.is_some() || run.is_stopping_webhook()) => {
-                let task = schema::required_task(&self.read(), run.task)?;
-                let run = if has_started {
-                    self.end_run_as_cancelled(run, &task.namespace)?
-                } else if leased_until.is_some() {
-                    self.end_stopped_run(run, &task.namespace)?
-                } else {
-                    self.record_lost_attempt(&mut run);
-                    self.end_run(run, RunState::Cancelled, &task.namespace)?
-                };
-                self.on_run_ended(task, &run, false)?;
+                self.cancel_lost_attempt(run, has_started)?;
             }
             AttemptAction::GiveUp if lost => {
                 self.record_lost_attempt(&mut run);
@@ -118,6 +114,20 @@ impl Apply<'_> {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Ends a cancelled run whose worker or node has not reported that it has stopped.
+    fn cancel_lost_attempt(&mut self, mut run: Run, has_started: bool) -> ApplyResult<()> {
+        let task = schema::required_task(&self.read(), run.task)?;
+        let run = if has_started {
+            self.end_run_as_cancelled(run, &task.namespace)?
+        } else if run.lease().is_some() {
+            self.end_stopped_run(run, &task.namespace)?
+        } else {
+            self.record_lost_attempt(&mut run);
+            self.end_run(run, RunState::Cancelled, &task.namespace)?
+        };
+        self.on_run_ended(task, &run, false)
     }
 
     fn record_lost_attempt(&mut self, run: &mut Run) {

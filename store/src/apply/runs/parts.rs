@@ -144,30 +144,10 @@ impl Apply<'_> {
             let part = Part { of: run.id, index, total };
             let mut spec = part_spec(part, &run, spec.clone(), own_payload.clone(), self.time);
             if self.level().has(Rule::Inheritance) {
-                let mut inherited = self.inheritance(&run, &task);
-                if let Some(inherited) = inherited.as_mut().filter(|_| self.level().has(Rule::StepParts)) {
-                    inherited.step = run.step().cloned();
-                }
-                spec.carried.get_or_insert_default().inherited = inherited;
-                spec.priority = run.flow.as_ref().map_or(spec.priority, |flow| flow.flow.priority);
+                self.inherit_from_parent(&mut spec, &run, &task);
             }
             if let Some(worker) = for_worker {
-                spec.labels.insert("campanile/worker".to_owned(), worker.clone());
-                if spec.deadline.is_none() {
-                    // Only this worker may start the part, so without a deadline it could wait forever.
-                    let start_by = spec.start_by.unwrap_or(limits::BROADCAST_DEADLINE);
-                    spec.start_by = Some(start_by);
-                    spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
-                }
-                let is_missed = match parent_spec.absent_workers {
-                    AbsentWorkers::Wait => false,
-                    AbsentWorkers::LeaveOut => self.level().has(Rule::AbsentMachinesCount),
-                    _ => true,
-                };
-                if is_missed && self.is_absent(&task, worker)? {
-                    spec.start_by = ABSENT_START_BY;
-                }
-                spec.for_worker = Some(worker.clone());
+                self.address_to_worker(&mut spec, parent_spec, &task, worker)?;
             }
             let of = run.occurrence();
             let cause =
@@ -191,6 +171,43 @@ impl Apply<'_> {
             self.arm_parts_timer(&run, self.time);
         }
         if count < visited { self.join_parts(run) } else { Ok(()) }
+    }
+
+    /// Gives a part the task, the step and the priority of its parent `run`.
+    fn inherit_from_parent(&self, spec: &mut TaskSpec, run: &Run, task: &TaskState) {
+        let mut inherited = self.inheritance(run, task);
+        if let Some(inherited) = inherited.as_mut().filter(|_| self.level().has(Rule::StepParts)) {
+            inherited.step = run.step().cloned();
+        }
+        spec.carried.get_or_insert_default().inherited = inherited;
+        spec.priority = run.flow.as_ref().map_or(spec.priority, |flow| flow.flow.priority);
+    }
+
+    /// Makes a part of a broadcast one that only `worker` may start.
+    fn address_to_worker(
+        &self,
+        spec: &mut TaskSpec,
+        parent_spec: &TaskSpec,
+        task: &TaskState,
+        worker: &str,
+    ) -> StoreResult<()> {
+        spec.labels.insert("campanile/worker".to_owned(), worker.to_owned());
+        if spec.deadline.is_none() {
+            // Only this worker may start the part, so without a deadline it could wait forever.
+            let start_by = spec.start_by.unwrap_or(limits::BROADCAST_DEADLINE);
+            spec.start_by = Some(start_by);
+            spec.deadline = Some(Millis(start_by.0.saturating_add(spec.timeout.0)));
+        }
+        let is_missed = match parent_spec.absent_workers {
+            AbsentWorkers::Wait => false,
+            AbsentWorkers::LeaveOut => self.level().has(Rule::AbsentMachinesCount),
+            _ => true,
+        };
+        if is_missed && self.is_absent(task, worker)? {
+            spec.start_by = ABSENT_START_BY;
+        }
+        spec.for_worker = Some(worker.to_owned());
+        Ok(())
     }
 
     /// Returns the task name and scheduled time that a run's parts and replays inherit. `None` below level 16.

@@ -47,16 +47,7 @@ impl Apply<'_> {
                 format!("run {id} is not a dead letter; it may have been replayed or purged"),
             );
         }
-        let has_records = self.level().has(Rule::WorkRecords);
-        let newest = if kind == RetryKind::Plain || (kind == RetryKind::Forced && has_records) {
-            self.unsuccessful_retry(&run)?
-        } else {
-            None
-        };
-        newest.iter().try_for_each(Self::check_not_erased)?;
-        if kind != RetryKind::Forced {
-            self.check_not_retried(newest.as_ref().unwrap_or(&run))?;
-        }
+        let newest = self.retry_to_follow(&run, kind)?;
         let details = RunDetails { parts: input.details.parts.take(), ..self.inherited_details(&run) };
         input.retry_of = Some(id);
         input.details = details;
@@ -69,7 +60,7 @@ impl Apply<'_> {
                 input.carried = Some(self.resolve_run_keys(&task, input.payload.as_ref())?);
             }
         }
-        if has_records {
+        if self.level().has(Rule::WorkRecords) {
             self.plan_retry(&run, newest.as_ref(), &task, &mut input, kind)?;
         }
         let task = self.refresh_part(task)?;
@@ -84,11 +75,7 @@ impl Apply<'_> {
         if kind != RetryKind::Forced {
             input.details.occurrence = self.retry_id(&run, input.payload.as_ref());
         }
-        let context = input.carried.get_or_insert_default();
-        let passed_on = run.passed_on();
-        context.trace = context.trace.take().or(passed_on.trace);
-        context.cause = passed_on.cause;
-        context.inherited = self.inheritance(&run, &task);
+        self.pass_on_to_retry(&run, &task, &mut input);
         if kind == RetryKind::Replay
             && let Some(holder) = self.check_replay(&task, &input)?
         {
@@ -116,6 +103,30 @@ impl Apply<'_> {
             }
         }
         Ok(reply)
+    }
+
+    /// Returns the unsuccessful retry of a run that a new retry follows, if any. Rejects work that was retried already.
+    fn retry_to_follow(&self, run: &Run, kind: RetryKind) -> ApplyResult<Option<Run>> {
+        let has_records = self.level().has(Rule::WorkRecords);
+        let newest = if kind == RetryKind::Plain || (kind == RetryKind::Forced && has_records) {
+            self.unsuccessful_retry(run)?
+        } else {
+            None
+        };
+        newest.iter().try_for_each(Self::check_not_erased)?;
+        if kind != RetryKind::Forced {
+            self.check_not_retried(newest.as_ref().unwrap_or(run))?;
+        }
+        Ok(newest)
+    }
+
+    /// Gives a retry the cause and the inheritance of `run`, and its trace unless the retry has its own.
+    fn pass_on_to_retry(&self, run: &Run, task: &TaskState, input: &mut RunInput) {
+        let context = input.carried.get_or_insert_default();
+        let passed_on = run.passed_on();
+        context.trace = context.trace.take().or(passed_on.trace);
+        context.cause = passed_on.cause;
+        context.inherited = self.inheritance(run, task);
     }
 
     /// Makes the retry of a fan-out repeat only the parts that have failed. Rejects it if it has another payload or
@@ -205,6 +216,24 @@ impl Apply<'_> {
             return reject(Code::RetryRefused, message);
         }
         let Some(last) = last.filter(|last| !last.is_workflow()) else { return Ok(()) };
+        self.plan_pieces(run, last, task, input, is_forced)?;
+        if last.shards().is_some() {
+            input.retry_of = Some(last.id);
+        }
+        Ok(())
+    }
+
+    /// Asks the plan about `last`, which is `run` or a retry of it, or about each of its parts.
+    fn plan_pieces(
+        &self,
+        run: &Run,
+        last: &Run,
+        task: &TaskState,
+        input: &mut RunInput,
+        is_forced: bool,
+    ) -> ApplyResult<()> {
+        let read = self.read();
+        let chains = Chains(&read);
         let spec = schema::required_spec(&read, task.id, task.version)?;
         let payload = if input.payload.is_some() { input.payload.clone() } else { lookups::own_payload(&read, run)? };
         let pieces = match last.shards() {
@@ -226,9 +255,6 @@ impl Apply<'_> {
                 Plan::Resend if piece.id == last.id => input.details.resend(&piece.work_record()),
                 _ => {}
             }
-        }
-        if last.shards().is_some() {
-            input.retry_of = Some(last.id);
         }
         Ok(())
     }

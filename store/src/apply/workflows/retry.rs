@@ -30,22 +30,7 @@ impl Apply<'_> {
         {
             return self.retry_failed_parts(&task, &run, retry);
         }
-        if !retry.force || retry.only_undoes {
-            self.check_not_retried(&run)?;
-        }
-        if self.is_function(&run)? {
-            return invalid("from", format!("run {id} is a durable function; `campanile run retry {id}` continues it"));
-        }
-        let earlier = self.existing_workflow(&run)?;
-        self.check_results_stand(&run, &earlier)?;
-        self.check_retry_state(&run, &earlier, retry)?;
-        if retry.repeats_all && !retry.force {
-            self.check_repeat_of_success(&run)?;
-        }
-        let needs_owner = has_records && !retry.force && !retry.only_undoes && call.is_none();
-        if needs_owner && let Some(why) = Chains(&self.read()).objection(&run, retry.payload.as_ref())? {
-            Self::refuse_alone(&why)?;
-        }
+        let earlier = self.workflow_to_retry(&run, retry, call.is_some())?;
         self.check_payload(namespace, retry.payload.as_ref())?;
         let version = if retry.latest { task.version } else { run.version };
         let spec = schema::required_spec(&self.read(), task.id, version)?;
@@ -66,14 +51,7 @@ impl Apply<'_> {
             policy.deadline = None;
             policy.start_by = None;
         }
-        let (from, mut options) = self.resolve_request((task.id, version), retry)?;
-        options.is_fork = run.details.retried_as.is_some();
-        // The only failed steps of a run that succeeded are optional ones.
-        let repeats_optional = run.state == RunState::Succeeded && retry.from.is_empty() && !retry.repeats_all;
-        if repeats_optional && version == run.version && !self.has_failures(&earlier)? {
-            let message = format!("no step of run {id} has failed; name the steps that should run again");
-            return invalid("from", message);
-        }
+        let (source, options) = self.source_of_retry(&run, &earlier, (task.id, version), retry)?;
         let payload = match &retry.payload {
             Some(payload) => Some(payload.clone()),
             None if version == run.version => schema::run_blob(&self.read(), id, RunBlob::Payload)?,
@@ -83,7 +61,6 @@ impl Apply<'_> {
         let keys = templates::keys(&spec, &name, payload.as_ref(), self.level()).map_err(ApplyError::Rejected)?;
         let RunContext { trace, cause, .. } = run.passed_on();
         let context = RunContext { trace, cause, inherited: self.inheritance(&run, &task), ..keys };
-        let source = RetrySource { run: id, version: run.version, from, repeats_optional };
         // A forced retry shares its results with a run that has succeeded.
         let seals = run.state == RunState::Succeeded || lookups::retried_as(&self.read(), &run)?.is_some();
         let chain = Chain { seals, only_undoes: retry.only_undoes, ..Chain::default() };
@@ -113,6 +90,49 @@ impl Apply<'_> {
             self.record_retry(run, started.run, namespace)?;
         }
         Ok(reply)
+    }
+
+    /// Returns the workflow of a finished run, if the request may retry it. `is_called` says that its function asks.
+    fn workflow_to_retry(&self, run: &Run, retry: &RetrySteps, is_called: bool) -> ApplyResult<WorkflowRun> {
+        let id = run.id;
+        if !retry.force || retry.only_undoes {
+            self.check_not_retried(run)?;
+        }
+        if self.is_function(run)? {
+            return invalid("from", format!("run {id} is a durable function; `campanile run retry {id}` continues it"));
+        }
+        let earlier = self.existing_workflow(run)?;
+        self.check_results_stand(run, &earlier)?;
+        self.check_retry_state(run, &earlier, retry)?;
+        if retry.repeats_all && !retry.force {
+            self.check_repeat_of_success(run)?;
+        }
+        let needs_owner = self.level().has(Rule::WorkRecords) && !retry.force && !retry.only_undoes && !is_called;
+        if needs_owner && let Some(why) = Chains(&self.read()).objection(run, retry.payload.as_ref())? {
+            Self::refuse_alone(&why)?;
+        }
+        Ok(earlier)
+    }
+
+    /// Resolves which steps of `run` a retry in `graph` repeats, and which it keeps.
+    fn source_of_retry(
+        &self,
+        run: &Run,
+        earlier: &WorkflowRun,
+        graph: GraphId,
+        retry: &RetrySteps,
+    ) -> ApplyResult<(RetrySource, RetryOptions)> {
+        let id = run.id;
+        let (_, version) = graph;
+        let (from, mut options) = self.resolve_request(graph, retry)?;
+        options.is_fork = run.details.retried_as.is_some();
+        // The only failed steps of a run that succeeded are optional ones.
+        let repeats_optional = run.state == RunState::Succeeded && retry.from.is_empty() && !retry.repeats_all;
+        if repeats_optional && version == run.version && !self.has_failures(earlier)? {
+            let message = format!("no step of run {id} has failed; name the steps that should run again");
+            return invalid("from", message);
+        }
+        Ok((RetrySource { run: id, version: run.version, from, repeats_optional }, options))
     }
 
     /// Returns whether a step or an item of a run has failed.
