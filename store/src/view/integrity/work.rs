@@ -10,6 +10,14 @@ use crate::dead_letters;
 use crate::error::StoreResult;
 use crate::schema::{self, QueuePosition, Rank, Subspace};
 
+/// The wait queues and their entries that the live runs imply.
+struct ImpliedWaitQueues {
+    expected: BTreeMap<Vec<u8>, WaitQueue>,
+    entry_keys: BTreeSet<Vec<u8>>,
+    /// For each combined wait queue: whether one of its runs represents it in the concurrency or rate wait queue.
+    is_represented: BTreeMap<Vec<u8>, bool>,
+}
+
 impl View {
     /// Checks that each queue's entries and counts match its runs, that every lease has a timer, and that dead letters
     /// and run blobs belong to existing runs.
@@ -69,6 +77,10 @@ impl View {
             });
         }
         violations.require(waiting.is_empty() && leased.is_empty(), || "runs belong to queues that do not exist");
+        self.check_dead_letters_and_blobs(rows, violations)
+    }
+
+    fn check_dead_letters_and_blobs(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         for row in schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
             let (key, _) = row?;
             let run = schema::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
@@ -92,9 +104,40 @@ impl View {
 
     /// Checks that each wait queue's entries, counts and first run match the runs that are blocked on it.
     pub(super) fn check_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
+        let ImpliedWaitQueues { expected, entry_keys, is_represented } = self.implied_wait_queues(rows, violations);
+        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
+        let mut queues: BTreeMap<Vec<u8>, WaitQueue> = scan(Subspace::WaitQueue)
+            .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?))))
+            .collect::<StoreResult<_>>()?;
+        for (key, queue) in &mut queues {
+            let has_wakeup = queue.bell.take().is_some_and(|wakeup| {
+                let token = rows.live.get(&wakeup.run).filter(|run| run.waits_for_wakeup()).map(|run| run.token);
+                let timers = rows.timers.get(&Timer::Retry(wakeup.run)).map_or(&[][..], Vec::as_slice);
+                token.is_some() && timers.iter().any(|row| (row.key.wake_at, row.token) == (wakeup.at, token))
+            });
+            let can_advance = is_represented.get(key).copied().unwrap_or(has_wakeup || queue.under_way > 0);
+            let is_stuck = queue.waiting > 0 && !can_advance;
+            violations.require(!is_stuck, || {
+                format!("wait queue {} is stuck: nothing will wake its runs", key.escape_ascii())
+            });
+        }
+        violations
+            .require(queues == expected, || format!("wait queues are {queues:?}, but the runs imply {expected:?}"));
+        let rows: BTreeSet<Vec<u8>> =
+            scan(Subspace::WaitQueueEntry).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
+        violations.require(rows == entry_keys, || {
+            format!(
+                "wait queues have {} entries, which do not match the {} that the runs imply",
+                rows.len(),
+                entry_keys.len()
+            )
+        });
+        Ok(())
+    }
+
+    fn implied_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> ImpliedWaitQueues {
         let mut expected = BTreeMap::<Vec<u8>, WaitQueue>::new();
         let mut entry_keys = BTreeSet::new();
-        // For each combined wait queue: whether one of its runs represents it in the concurrency or rate wait queue.
         let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
         for run in rows.live.values() {
             let Some(flow) = run.flow.as_deref() else { continue };
@@ -148,34 +191,7 @@ impl View {
                 }
             }
         }
-        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
-        let mut queues: BTreeMap<Vec<u8>, WaitQueue> = scan(Subspace::WaitQueue)
-            .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?))))
-            .collect::<StoreResult<_>>()?;
-        for (key, queue) in &mut queues {
-            let has_wakeup = queue.bell.take().is_some_and(|wakeup| {
-                let token = rows.live.get(&wakeup.run).filter(|run| run.waits_for_wakeup()).map(|run| run.token);
-                let timers = rows.timers.get(&Timer::Retry(wakeup.run)).map_or(&[][..], Vec::as_slice);
-                token.is_some() && timers.iter().any(|row| (row.key.wake_at, row.token) == (wakeup.at, token))
-            });
-            let can_advance = is_represented.get(key).copied().unwrap_or(has_wakeup || queue.under_way > 0);
-            let is_stuck = queue.waiting > 0 && !can_advance;
-            violations.require(!is_stuck, || {
-                format!("wait queue {} is stuck: nothing will wake its runs", key.escape_ascii())
-            });
-        }
-        violations
-            .require(queues == expected, || format!("wait queues are {queues:?}, but the runs imply {expected:?}"));
-        let rows: BTreeSet<Vec<u8>> =
-            scan(Subspace::WaitQueueEntry).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
-        violations.require(rows == entry_keys, || {
-            format!(
-                "wait queues have {} entries, which do not match the {} that the runs imply",
-                rows.len(),
-                entry_keys.len()
-            )
-        });
-        Ok(())
+        ImpliedWaitQueues { expected, entry_keys, is_represented }
     }
 
     /// Returns the runs listed in the lease timers at `until`.
