@@ -100,22 +100,7 @@ impl Apply<'_> {
                 return reject(Code::RetryRefused, "it is in doubt, and has another input now; settle it first");
             }
         }
-        // A worker's result has been made already, so it gets more room.
-        let is_new = old.is_none_or(JournalRow::is_early_signal);
-        let level = self.level();
-        let is_full = if kind == JournalKind::Run {
-            journal.has_reached(2, level)
-        } else {
-            is_new && journal.has_reached(1, level)
-        };
-        if is_full {
-            let rows = limits::JOURNAL_ROWS;
-            let bytes = level.journal_bytes();
-            return reject(
-                Code::LimitExceeded,
-                format!("a function may have at most {rows} steps, of {bytes} bytes in all"),
-            );
-        }
+        self.check_journal_room(journal, old, kind)?;
         if kind != JournalKind::Run {
             self.check_may_open(run, journal, kind)?;
         }
@@ -152,6 +137,27 @@ impl Apply<'_> {
             }
             StepChange::Call { task, payload } => self.begin_call(run, journal, old, row, task, payload.as_ref())?,
         })
+    }
+
+    /// Rejects a step for which the journal has no room.
+    fn check_journal_room(&self, journal: &Journal, old: Option<&JournalRow>, kind: JournalKind) -> ApplyResult<()> {
+        // A worker's result has been made already, so it gets more room.
+        let is_new = old.is_none_or(JournalRow::is_early_signal);
+        let level = self.level();
+        let is_full = if kind == JournalKind::Run {
+            journal.has_reached(2, level)
+        } else {
+            is_new && journal.has_reached(1, level)
+        };
+        if is_full {
+            let rows = limits::JOURNAL_ROWS;
+            let bytes = level.journal_bytes();
+            return reject(
+                Code::LimitExceeded,
+                format!("a function may have at most {rows} steps, of {bytes} bytes in all"),
+            );
+        }
+        Ok(())
     }
 
     fn check_may_open(&self, run: &Run, journal: &Journal, kind: JournalKind) -> ApplyResult<()> {

@@ -19,18 +19,7 @@ impl Apply<'_> {
             return Ok(reply);
         }
         let name = &put.task.name;
-        // A put without a name always creates a new task.
-        let current = if name.is_empty() { None } else { self.task_to_replace(&put.task)? };
-        match (put.mode, &current) {
-            (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("task {name:?} already exists")),
-            (PutMode::UpdateVersion(expected), Some(task)) => {
-                crate::apply::context::check_version(task, Some(expected))?
-            }
-            (PutMode::UpdateVersion(_) | PutMode::Update, None) => return task_not_found(name),
-            // Only `apply` allocates ids, so a put by id never creates a task.
-            (_, None) if name.parse::<TaskId>().is_ok() => return task_not_found(name),
-            _ => {}
-        }
+        let current = self.task_before_put(put)?;
         let Some(prepared) = &put.prepared else {
             return reject(Code::Conflict, "the leader did not prepare the write; try again");
         };
@@ -87,6 +76,24 @@ impl Apply<'_> {
         let reply = self.task_reply(&task, change, cancelled);
         self.store_reply(namespace, put.idempotency.as_ref(), &reply)?;
         Ok(reply)
+    }
+
+    /// Returns the task that a put replaces, if its mode allows that, or `None` if it may create one.
+    fn task_before_put(&self, put: &PutTask) -> ApplyResult<Option<TaskState>> {
+        let name = &put.task.name;
+        // A put without a name always creates a new task.
+        let current = if name.is_empty() { None } else { self.task_to_replace(&put.task)? };
+        match (put.mode, &current) {
+            (PutMode::Create, Some(_)) => return reject(Code::TaskExists, format!("task {name:?} already exists")),
+            (PutMode::UpdateVersion(expected), Some(task)) => {
+                crate::apply::context::check_version(task, Some(expected))?
+            }
+            (PutMode::UpdateVersion(_) | PutMode::Update, None) => return task_not_found(name),
+            // Only `apply` allocates ids, so a put by id never creates a task.
+            (_, None) if name.parse::<TaskId>().is_ok() => return task_not_found(name),
+            _ => {}
+        }
+        Ok(current)
     }
 
     pub fn create_task(&mut self, put: &PutTask, prepared: &PreparedPut) -> TaskState {

@@ -37,24 +37,9 @@ impl Driver<'_, '_> {
             None => self.earlier_run(key, row)?,
         };
         let earlier = earlier.filter(|earlier| earlier.task == task.id);
-        // The plan has decided that a child workflow judges its steps again.
-        let goes_on = |run: &Run| {
-            self.run.has_records()
-                && run.is_workflow()
-                && (Some(run.id) == row.record.latest || row.history.is_repeated)
-        };
         if let Some(earlier) = earlier.as_ref().filter(|_| row.record.latest.is_some())
-            && (!earlier.state.is_finished()
-                || (earlier.state == RunState::Succeeded
-                    && !goes_on(earlier)
-                    && !self.has_other_payload(earlier, payload.as_ref())?))
+            && self.waits_for_earlier_run(row, earlier, payload.as_ref())?
         {
-            if self.run.has_records()
-                && earlier.step().is_none()
-                && (row.history.is_repeated || self.has_other_payload(earlier, payload.as_ref())?)
-            {
-                return reject(Code::Overloaded, format!("run {} of its child workflow has to end first", earlier.id));
-            }
             // A person has retried the step's run, or else a step of another workflow run.
             row.record.is_shared |= Some(earlier.id) != row.record.latest && earlier.step().is_some();
             return Ok((StepStage::Deduplicated, earlier.id));
@@ -99,6 +84,24 @@ impl Driver<'_, '_> {
                 Err(error)
             }
         }
+    }
+
+    /// Returns whether a step waits for an earlier run of its task, or takes its result, instead of starting another.
+    fn waits_for_earlier_run(&self, row: &StepRow, earlier: &Run, payload: Option<&Json>) -> ApplyResult<bool> {
+        // The plan has decided that a child workflow judges its steps again.
+        let goes_on = self.run.has_records()
+            && earlier.is_workflow()
+            && (Some(earlier.id) == row.record.latest || row.history.is_repeated);
+        let waits = !earlier.state.is_finished()
+            || (earlier.state == RunState::Succeeded && !goes_on && !self.has_other_payload(earlier, payload)?);
+        if waits
+            && self.run.has_records()
+            && earlier.step().is_none()
+            && (row.history.is_repeated || self.has_other_payload(earlier, payload)?)
+        {
+            return reject(Code::Overloaded, format!("run {} of its child workflow has to end first", earlier.id));
+        }
+        Ok(waits)
     }
 
     /// Returns the newest run in the chain of a step's `latest` run. Without one, the step starts a new chain.

@@ -2,8 +2,8 @@
 
 use campanile_model::api::SettleRequest;
 use campanile_model::{
-    Code, NumberedStep, Phase, Reply, Run, RunId, RunState, StepKey, StepSet, StepStage, WorkRecord, WorkState,
-    WorkflowRun,
+    Code, NumberedStep, Phase, Reply, Run, RunId, RunState, StepKey, StepRow, StepSet, StepStage, WorkRecord,
+    WorkState, WorkflowRun,
 };
 
 use crate::apply::context::{Apply, ApplyResult, reject};
@@ -125,13 +125,7 @@ impl Apply<'_> {
             for (holder, key) in keys.iter().filter(|_| request.made) {
                 self.free_key_of(*holder, &run.context.namespace, key)?;
             }
-            let since = if undo.is_in_doubt() { undo.since } else { Some(NEXT_RUN) };
-            row.history.undo = WorkRecord { state: state_of(request), since, ..undo };
-            let mut own = schema::step_row(&self.read(), run.id, key.own_undo())?;
-            if own.stage != StepStage::Waiting {
-                own.settle(row.history.undo);
-                schema::put_step_row(self.overlay, run.id, key.own_undo(), &own);
-            }
+            self.settle_undo_record(run.id, key, &mut row, undo, request)?;
         } else if let Some(child) = child {
             return invalid(&format!("is a child workflow; settle the steps of run {}", child.id));
         } else if row.stands() && request.output.is_none() && recorded.history.undo.is_in_doubt() {
@@ -139,14 +133,7 @@ impl Apply<'_> {
         } else if row.stands() && request.output.is_none() {
             return invalid("has succeeded; only its output can be supplied");
         } else {
-            let since = if recorded.history.undo.is_in_doubt() { recorded.work.since } else { Some(NEXT_RUN) };
-            row.settle(WorkRecord { state: state_of(request), since, ..recorded.work });
-            row.output_bytes = request.output.as_ref().map_or(0, |output| output.len() as u32);
-            row.record.output_bytes = row.output_bytes;
-            request
-                .output
-                .iter()
-                .for_each(|it| schema::put_step_value(self.overlay, run.id, key, StepValue::Output, it));
+            self.settle_work_record(run.id, key, &mut row, &recorded, request);
         }
         schema::put_step_row(self.overlay, run.id, key, &row);
         if step.for_each.is_some() {
@@ -159,6 +146,43 @@ impl Apply<'_> {
             self.settle_run(task_run, &run.context.namespace, request)?;
         }
         Ok(())
+    }
+
+    /// Records what a person says about the undo of a step or an item. The caller writes `row`.
+    fn settle_undo_record(
+        &mut self,
+        run: RunId,
+        key: StepKey,
+        row: &mut StepRow,
+        undo: WorkRecord,
+        request: &SettleRequest,
+    ) -> StoreResult<()> {
+        let since = if undo.is_in_doubt() { undo.since } else { Some(NEXT_RUN) };
+        row.history.undo = WorkRecord { state: state_of(request), since, ..undo };
+        let mut own = schema::step_row(&self.read(), run, key.own_undo())?;
+        if own.stage != StepStage::Waiting {
+            own.settle(row.history.undo);
+            schema::put_step_row(self.overlay, run, key.own_undo(), &own);
+        }
+        Ok(())
+    }
+
+    /// Records what a person says about the work in `recorded`, with its output. The caller writes `row`.
+    fn settle_work_record(
+        &mut self,
+        run: RunId,
+        key: StepKey,
+        row: &mut StepRow,
+        recorded: &StepRow,
+        request: &SettleRequest,
+    ) {
+        let since = if recorded.history.undo.is_in_doubt() { recorded.work.since } else { Some(NEXT_RUN) };
+        row.settle(WorkRecord { state: state_of(request), since, ..recorded.work });
+        row.output_bytes = request.output.as_ref().map_or(0, |output| output.len() as u32);
+        row.record.output_bytes = row.output_bytes;
+        if let Some(output) = &request.output {
+            schema::put_step_value(self.overlay, run, key, StepValue::Output, output);
+        }
     }
 
     /// Returns the records of a step that a request may mean: those in doubt, if there are any.
