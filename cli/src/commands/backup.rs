@@ -119,7 +119,7 @@ impl Backup {
         let location = Location::open(location).map_err(Failure::usage)?;
         match self {
             Self::Create { keep, keep_for, .. } => {
-                connection.block_on(async |client| create(client, &location, (keep, keep_for), output).await)
+                connection.block_on(async |client| create(client, &location, keep, keep_for, output).await)
             }
             Self::List { .. } => list(&location, output),
             Self::Verify { .. } => verify(&location, output),
@@ -147,7 +147,8 @@ fn list(location: &Location, output: &mut Output) -> Result<(), Failure> {
 async fn create(
     client: &Client,
     location: &Location,
-    (keep, keep_for): (Option<u32>, Option<Millis>),
+    keep: Option<u32>,
+    keep_for: Option<Millis>,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let dump = client.open_dump().await?;

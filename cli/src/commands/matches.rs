@@ -95,7 +95,8 @@ pub async fn summary(client: &Client, task: &TaskView) -> Result<Option<String>,
 /// Asks for one page after another, and prints the sum. Fails if some of the selected items are left.
 pub async fn settle(
     output: &mut Output,
-    (verb, noun): (&str, &str),
+    verb: &str,
+    noun: &str,
     page: impl AsyncFn(Option<String>) -> Result<Settled, campanile_client::Error>,
 ) -> Result<(), Failure> {
     let mut total = Settled::default();
@@ -204,7 +205,7 @@ impl Replay {
             selection.page_token = token;
             client.replay_matches(&self.task, &selection).await
         };
-        settle(output, ("replayed", "event"), page).await
+        settle(output, "replayed", "event", page).await
     }
 }
 
@@ -217,6 +218,6 @@ impl Cancel {
             selection.page_token = token;
             client.cancel_matches(&self.task, &selection).await
         };
-        settle(output, ("cancelled", "event"), page).await
+        settle(output, "cancelled", "event", page).await
     }
 }

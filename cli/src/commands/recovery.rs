@@ -13,7 +13,8 @@ use super::task::random_key;
 /// Retries a run and returns the new one. A dry run prints the plan instead.
 pub async fn retry(
     client: &Client,
-    (id, request): (RunId, &RetryRequest),
+    id: RunId,
+    request: &RetryRequest,
     dry_run: bool,
     output: &mut Output,
 ) -> Result<Option<Triggered>, Failure> {

@@ -165,7 +165,7 @@ impl Run {
             Self::Cancel { id: None, runs, .. } => return runs.apply(Action::Cancel, client, output).await,
             Self::Retry { id: Some(id), payload, from, keep, latest, force, runs } => {
                 let request = RetryRequest { force, keep, ..retry_request(payload, from, latest)? };
-                let started = recovery::retry(client, (id, &request), runs.dry_run, output).await?;
+                let started = recovery::retry(client, id, &request, runs.dry_run, output).await?;
                 return started.map_or(Ok(()), |started| print_triggered(output, &started));
             }
             Self::Settle(settle) => settle.run(client, output).await?,

@@ -150,7 +150,7 @@ impl Source {
                         false => client.purge_rejected(&name, &selection).await,
                     }
                 };
-                settle(output, (if is_replay { "replayed" } else { "purged" }, "message"), page).await
+                settle(output, if is_replay { "replayed" } else { "purged" }, "message", page).await
             }
             Self::Delete(Name { name }) => {
                 let kept = client.get_source(&name).await.map_or(0, |source| source.kept);

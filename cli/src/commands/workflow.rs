@@ -337,7 +337,7 @@ impl Runs {
             Self::Retry { id, from, latest, payload, keep, undo, resend, dry_run, force, follow } => {
                 let mut request = RetryRequest { force, keep, resend, ..run::retry_request(payload, from, latest)? };
                 request.from = if undo { Some(RetryFrom::Undo) } else { request.from };
-                let Some(started) = super::recovery::retry(client, (id, &request), dry_run, output).await? else {
+                let Some(started) = super::recovery::retry(client, id, &request, dry_run, output).await? else {
                     return Ok(());
                 };
                 follow

@@ -101,7 +101,7 @@ pub(super) fn check_scheduled_values(spec: &TaskSpec, now: Timestamp) -> Result<
     if spec.schedules.is_empty() || !spec.target.has_templates() {
         return Ok(());
     }
-    let values = Values::new(spec, ("namespace", "task"), spec.payload.as_ref(), now.minute());
+    let values = Values::new(spec, "namespace", "task", spec.payload.as_ref(), now.minute());
     let filled = match &spec.target {
         Target::Http(http) => values
             .url(&http.url)

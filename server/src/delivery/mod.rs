@@ -184,12 +184,12 @@ impl Dispatcher {
         let policy = NetworkPolicy::new(config.networks.clone(), replica.clone(), config.api);
         let secrets = Secrets::new(config.vault.clone(), replica.clone());
         let default_secret = config.webhook_secret.clone();
-        let outbound = (policy, config.egress.clone());
         let targets = Targets::new(
             replica.clone(),
             clock.clone(),
             default_secret,
-            outbound,
+            policy,
+            config.egress.clone(),
             secrets,
             config.max_open_connections,
         );

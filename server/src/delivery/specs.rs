@@ -65,8 +65,9 @@ impl DefinitionCache {
         for ((group, known), spec) in groups().zip(known).zip(view.run_specs(&keys)?) {
             let state = if known.is_some() { None } else { states.next().flatten() };
             let stored = state.as_ref().map(|state| (state.namespace.as_str(), state.name.as_str()));
-            let name = known.map(|task| (task.namespace.as_str(), task.name.as_str())).or(stored).unwrap_or_default();
-            let entry = spec.map(|spec| self.insert(group[0].0, spec, name, targets));
+            let (namespace, name) =
+                known.map(|task| (task.namespace.as_str(), task.name.as_str())).or(stored).unwrap_or_default();
+            let entry = spec.map(|spec| self.insert(group[0].0, spec, namespace, name, targets));
             for ((_, position), entry) in group.iter().zip(std::iter::repeat_n(entry, group.len())) {
                 found[*position] = entry;
             }
@@ -78,7 +79,8 @@ impl DefinitionCache {
         &mut self,
         key: DefinitionKey,
         spec: TaskSpec,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         targets: &Targets,
     ) -> CachedSpec {
         let name: Arc<str> = if name.is_empty() { key.task.to_string().into() } else { name.into() };
@@ -111,14 +113,22 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn cache_evicts_the_oldest_definition_when_full() {
         let node = OneNode::start().await;
-        let outbound = (NetworkPolicy::new(Networks::default(), node.replica.clone(), None), Egress::default());
+        let policy = NetworkPolicy::new(Networks::default(), node.replica.clone(), None);
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
-        let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, outbound, secrets, usize::MAX);
+        let targets = Targets::new(
+            node.replica.clone(),
+            node.clock.clone(),
+            None,
+            policy,
+            Egress::default(),
+            secrets,
+            usize::MAX,
+        );
         let mut specs = DefinitionCache::default();
         let key = |task| DefinitionKey { task: TaskId(task), version: 1, step: None };
         for task in 0..=DefinitionCache::MAX as u64 {
             let spec = webhook(vec![Schedule::Every(Millis::from_secs(60))]);
-            specs.insert(key(task), spec, ("", ""), &targets);
+            specs.insert(key(task), spec, "", "", &targets);
         }
         let cached = (0..=DefinitionCache::MAX as u64).filter(|task| specs.entries.get(key(*task)).is_some());
         assert!(cached.eq(1..=DefinitionCache::MAX as u64), "the oldest is evicted");

@@ -162,7 +162,7 @@ pub fn with_trace(event: CloudEvent, trace: Option<&str>) -> CloudEvent {
 }
 
 /// Returns the event that carries a run's payload, in the JSON format. `task` is the name of the run's own task.
-pub fn of_run(run: &Run, (namespace, task): (&str, &str), id: &str, payload: Option<&Json>) -> Vec<u8> {
+pub fn of_run(run: &Run, namespace: &str, task: &str, id: &str, payload: Option<&Json>) -> Vec<u8> {
     let task = run.task_name(task);
     let mut event = CloudEvent::new(OCCURRENCE_TYPE, format!("/campanile/namespaces/{namespace}/tasks/{task}"), id)
         .with_attribute("subject", task)

@@ -107,7 +107,7 @@ impl Matcher {
                 }
                 _ => match self.first_match(&mut event, &triggers_for(rows, number, stored)) {
                     Some(Match::Delay(delay)) if stored.late.is_some() || time_of(stored).is_some() => {
-                        let withdrawn = self.withdrawal(&delay, (number, stored), number)?;
+                        let withdrawn = self.withdrawal(&delay, number, stored, number)?;
                         Some(withdrawn.unwrap_or(Match::Delay(delay)))
                     }
                     matched => matched,
@@ -129,7 +129,8 @@ impl Matcher {
     pub fn withdrawal(
         &mut self,
         delay: &Delay,
-        (number, stored): (u64, &StoredEvent),
+        number: u64,
+        stored: &StoredEvent,
         before: u64,
     ) -> StoreResult<Option<Match>> {
         let own = (number, stored.late);
@@ -178,7 +179,7 @@ impl Matcher {
         let namespace = self.namespace.clone();
         let matcher = wanted.wait.matcher.as_deref();
         let key_of = |stored: &StoredEvent| self.keys(&mut EventScope { stored, scope: None }, matcher).ok();
-        searched.find((&view, &namespace), wanted, key_of)
+        searched.find(&view, &namespace, wanted, key_of)
     }
 
     /// Evaluates a task's triggers for an event that has been matched before.

@@ -76,7 +76,8 @@ impl Withdrawals {
     /// `key_of` evaluates the wait's `match`.
     pub fn find(
         &mut self,
-        (view, namespace): (&View, &str),
+        view: &View,
+        namespace: &str,
         wanted: &Wanted<'_>,
         mut key_of: impl FnMut(&StoredEvent) -> Option<(EventKey, Option<EventKey>)>,
     ) -> StoreResult<Found> {

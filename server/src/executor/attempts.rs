@@ -286,13 +286,14 @@ impl Backends {
     ) -> Option<Ended> {
         let plugins = self.plugins.clone();
         let view = service.view();
-        let plugin = (namespace.to_owned(), target.clone());
+        let own_namespace = namespace.to_owned();
+        let plugin = target.clone();
         let input = runner::input(claimed.payload.as_ref());
         let env = variables(service, claimed);
         let call = |mut context: HandlerContext, _| async move {
             let printed = tokio::select! {
                 biased;
-                result = plugins.call(view, plugin, input, env) => result,
+                result = plugins.call(view, own_namespace, plugin, input, env) => result,
                 () = context.cancelled() => Err("the plug-in was stopped".to_owned()),
             };
             let mut captured = Captured::default();

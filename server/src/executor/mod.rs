@@ -152,6 +152,14 @@ async fn catch_panic(work: impl Future<Output = Option<Ended>>) -> Option<Ended>
     })
 }
 
+/// What executes a node's runs, besides commands and plug-ins.
+#[derive(Default)]
+pub struct Runners {
+    pub handlers: Handlers,
+    pub publishers: Option<crate::events::brokers::Publishers>,
+    pub backups: Option<Arc<dyn backups::BackupWriter>>,
+}
+
 pub struct Executor {
     node: NodeId,
     /// This node's labels as a worker.
@@ -203,11 +211,7 @@ impl Executor {
         handler_threads: Threads,
         service: Service,
         settings: watch::Receiver<ExecutorSettings>,
-        (handlers, publishers, backups): (
-            Handlers,
-            Option<crate::events::brokers::Publishers>,
-            Option<Arc<dyn crate::executor::backups::BackupWriter>>,
-        ),
+        Runners { handlers, publishers, backups }: Runners,
         effects: EffectStream,
         metrics: Arc<Metrics>,
     ) -> Self {

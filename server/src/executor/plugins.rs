@@ -58,7 +58,8 @@ mod sandbox {
         pub async fn call(
             &self,
             view: View,
-            (namespace, target): (String, PluginTarget),
+            namespace: String,
+            target: PluginTarget,
             input: Vec<u8>,
             env: BTreeMap<String, String>,
         ) -> Result<Vec<u8>, String> {

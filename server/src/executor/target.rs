@@ -17,7 +17,7 @@ pub(super) fn filled_target(
     let mut target = spec.target.clone();
     let mut hidden = Vec::new();
     let values =
-        target.has_templates().then(|| Values::new(spec, (namespace, task), payload.as_ref(), run.scheduled_for()));
+        target.has_templates().then(|| Values::new(spec, namespace, task, payload.as_ref(), run.scheduled_for()));
     match (&mut target, &values) {
         (Target::Exec(exec), values) => {
             if let Some(values) = values {

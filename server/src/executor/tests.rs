@@ -15,7 +15,7 @@ fn executor(node: &OneNode) -> Executor {
         Threads::current(),
         service,
         watch::channel(ExecutorSettings::default()).1,
-        (Handlers::default(), None, None),
+        Runners::default(),
         effects,
         Arc::default(),
     )

@@ -50,7 +50,7 @@ async fn observe(replica: &Replica, metrics: &Metrics, tracer: &Tracer) -> Store
                     }
                 }
                 (Effect::RunChanged(change), Some(exporter)) => {
-                    export_spans(&replica.store().view(), (tracer, &**exporter), change, &mut starts)?;
+                    export_spans(&replica.store().view(), tracer, &**exporter, change, &mut starts)?;
                 }
                 _ => {}
             }
@@ -82,7 +82,8 @@ fn log_failure(view: &View, tracer: &Tracer, namespace: &str, run: RunId) -> Sto
 /// Exports the span of an attempt that has ended, and those of a run that has ended.
 fn export_spans(
     view: &View,
-    (tracer, exporter): (&Tracer, &dyn SpanExporter),
+    tracer: &Tracer,
+    exporter: &dyn SpanExporter,
     change: &RunChange,
     starts: &mut BTreeMap<RunId, Timestamp>,
 ) -> StoreResult<()> {

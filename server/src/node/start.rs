@@ -27,7 +27,7 @@ use crate::delivery::{Dispatcher, DispatcherConfig, DispatcherHandle, Query, Tar
 use crate::drain::{self, Drain};
 use crate::events::brokers::{self, Publishers};
 use crate::executor::output::Logs;
-use crate::executor::{self, Executor};
+use crate::executor::{self, Executor, Runners};
 use crate::leader::prepare::Preparer;
 use crate::leader::scheduler::{self, SchedulerConfig};
 use crate::leader::{self, observer};
@@ -364,7 +364,7 @@ impl Startup {
             replica.subscribe("executor", knob!(ExecutorEffects, executor::EFFECT_BUFFER), executor::is_relevant);
         let settings = self.settings.executor.subscribe();
         let publishers = config.connector.clone().map(|connector| Publishers::new(service.clone(), connector));
-        let runners = (config.handlers.clone(), publishers, config.backups.clone());
+        let runners = Runners { handlers: config.handlers.clone(), publishers, backups: config.backups.clone() };
         let executor =
             Executor::new(handler_threads, service.clone(), settings, runners, effects, self.metrics.clone());
         self.start(&self.pools.deliveries, "executor", executor.run(drain))

@@ -27,7 +27,7 @@ pub fn paths(text: &str) -> impl Iterator<Item = &str> {
 pub struct Values(Value);
 
 impl Values {
-    pub fn new(spec: &TaskSpec, (namespace, task): (&str, &str), payload: Option<&Json>, at: Timestamp) -> Self {
+    pub fn new(spec: &TaskSpec, namespace: &str, task: &str, payload: Option<&Json>, at: Timestamp) -> Self {
         let task = TaskName { namespace: namespace.to_owned(), name: task.to_owned() };
         let mut values = templates::values(spec, &task, payload);
         values["scheduled_at"] = at.to_string().into();
@@ -126,7 +126,7 @@ mod tests {
 
     fn values(value: Value) -> Values {
         let payload = Json::from_value(&json!({ "x": value, "other": "unseen" }));
-        Values::new(&queue_task(), ("default", "mail"), Some(&payload), at(0))
+        Values::new(&queue_task(), "default", "mail", Some(&payload), at(0))
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn long_numbers_keep_their_digits() {
         let payload = r#"{"x": 12345678901234567890123}"#.parse().unwrap();
-        let values = Values::new(&queue_task(), ("default", "mail"), Some(&payload), at(0));
+        let values = Values::new(&queue_task(), "default", "mail", Some(&payload), at(0));
         assert_eq!(values.url("http://a/{{ payload.x }}").unwrap(), "http://a/12345678901234567890123");
     }
 

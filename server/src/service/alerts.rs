@@ -101,7 +101,7 @@ impl Service {
         let notifications = [Notification::new(alert, false, now)];
         let envelope =
             alerts::Envelope { id: &id, notifications: &notifications, to: spec.recipients(), is_test: true };
-        let sending = alerts::send(targets, (&namespace, &name), &spec, envelope, now);
+        let sending = alerts::send(targets, &namespace, &name, &spec, envelope, now);
         let error = match seam::timeout(TEST_TIMEOUT.to_std(), sending).await {
             Some(mut refusals) => refusals.pop().map(|(_, refusal)| refusal.error),
             None => Some(format!("the receiver has not finished within {TEST_TIMEOUT}; the message may still arrive")),

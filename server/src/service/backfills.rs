@@ -120,7 +120,7 @@ impl Service {
                 plans.get(view, &task).map_err(|error| ServiceError::new(Code::Internal, error.to_string()))?;
             selected.items = occurrences(&compiled, &task, request.from, to)?;
             if !request.again {
-                leave_out_fired(view, (&task, &compiled), request.failed, &mut selected)?;
+                leave_out_fired(view, &task, &compiled, request.failed, &mut selected)?;
             }
             let ended = view.backfills(task.id)?.into_iter().rfind(|backfill| backfill.ended_at.is_some());
             // A later change of the calendars must not shift these occurrences into the future.
@@ -192,7 +192,8 @@ fn occurrences(
 /// With `only_failed`, keeps instead those that have fired and not succeeded.
 fn leave_out_fired(
     view: &View,
-    (task, compiled): (&TaskState, &CompiledTask),
+    task: &TaskState,
+    compiled: &CompiledTask,
     only_failed: bool,
     selected: &mut BackfillPreview,
 ) -> ServiceResult<()> {

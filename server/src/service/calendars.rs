@@ -79,7 +79,7 @@ impl Service {
             let own_namespace = namespace.clone();
             let name = name.clone();
             let spec = spec.clone();
-            self.read(&namespace, move |view| foresee(view, &plans, (&own_namespace, name), &spec, now)).await?
+            self.read(&namespace, move |view| foresee(view, &plans, &own_namespace, name, &spec, now)).await?
         };
         if is_dry_run {
             return Ok(written);
@@ -118,7 +118,8 @@ impl Service {
 fn foresee(
     view: &View,
     plans: &PlanCache,
-    (namespace, name): (&str, String),
+    namespace: &str,
+    name: String,
     spec: &CalendarSpec,
     now: Timestamp,
 ) -> ServiceResult<(CalendarWritten, Vec<FireItem>)> {
@@ -138,7 +139,7 @@ fn foresee(
     let mut messages = Vec::new();
     for id in users {
         let Some(task) = view.task(id)?.filter(|task| task.status == TaskStatus::Active) else { continue };
-        if let Some((items, message)) = early_fire(view, plans, &task, (&written.name, &calendar), now)? {
+        if let Some((items, message)) = early_fire(view, plans, &task, &written.name, &calendar, now)? {
             fires.extend(items);
             messages.push(message);
         }
@@ -157,7 +158,8 @@ fn early_fire(
     view: &View,
     plans: &PlanCache,
     task: &TaskState,
-    (name, calendar): (&str, &Arc<Calendar>),
+    name: &str,
+    calendar: &Arc<Calendar>,
     now: Timestamp,
 ) -> ServiceResult<Option<([FireItem; 2], String)>> {
     let (Ok(compiled), Some(stored)) = (plans.get(view, task), task.next) else { return Ok(None) };

@@ -117,7 +117,7 @@ impl Service {
         headers: &HeaderMap,
         body: impl Stream<Item = ServiceResult<Bytes>> + Unpin,
     ) -> ServiceResult<HookAnswer> {
-        let result = self.take_request((&namespace, &name), headers, body).await;
+        let result = self.take_request(&namespace, &name, headers, body).await;
         if let Err(ServiceError(rejection)) = &result
             && let Some(hook) = self.view().named::<HookSpec>(&namespace, &name)?
         {
@@ -130,7 +130,8 @@ impl Service {
 
     async fn take_request(
         &self,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         headers: &HeaderMap,
         mut chunks: impl Stream<Item = ServiceResult<Bytes>> + Unpin,
     ) -> ServiceResult<HookAnswer> {
@@ -162,7 +163,7 @@ impl Service {
         let bytes = std::mem::take(&mut body.bytes);
         let own_name = name.to_owned();
         let headers = headers.clone();
-        let read = move || delivery::read(&own_name, &hook, verified, (&headers, &bytes), max);
+        let read = move || delivery::read(&own_name, &hook, verified, &headers, &bytes, max);
         let delivery = if is_small { read()? } else { self.read(namespace, |_| Ok(read()?)).await? };
         drop(body);
         match delivery {

@@ -216,7 +216,7 @@ impl Service {
                 lines.push(completion_item(run, self.level()));
             }
         }
-        let local = self.local_completion_replies((&namespace, &worker), &lines).await?;
+        let local = self.local_completion_replies(&namespace, &worker, &lines).await?;
         let runs: Vec<RunId> = lines.iter().map(|line| line.run).collect();
         let unanswered = lines.into_iter().zip(&local).filter(|(_, local)| local.is_none());
         let unanswered: Vec<CompleteItem> = unanswered.map(|(line, _)| line).collect();
@@ -245,24 +245,25 @@ impl Service {
     /// worker may repeat a completion.
     async fn local_completion_replies(
         &self,
-        holder: (&str, &str),
+        namespace: &str,
+        worker: &str,
         lines: &[CompleteItem],
     ) -> ServiceResult<Vec<Option<CompleteReply>>> {
         let look_up = || {
             let view = self.view();
             lines
                 .iter()
-                .map(|line| local_completion_reply(&view, holder.0, holder.1, line))
+                .map(|line| local_completion_reply(&view, namespace, worker, line))
                 .collect::<ServiceResult<Vec<_>>>()
         };
         let replies = look_up()?;
-        let lacks_namespace = lines.is_empty() && check_namespace(&self.view(), holder.0).is_err();
+        let lacks_namespace = lines.is_empty() && check_namespace(&self.view(), namespace).is_err();
         if !lacks_namespace && replies.iter().all(Option::is_none) {
             return Ok(replies);
         }
         // This node may not have applied the attempt yet.
         self.barrier(Consistency::Linearizable).await?;
-        check_namespace(&self.view(), holder.0)?;
+        check_namespace(&self.view(), namespace)?;
         look_up()
     }
 }

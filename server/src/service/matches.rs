@@ -52,7 +52,7 @@ impl Service {
             let state = of_state[0].0;
             let ids = of_state.iter().map(|(_, id, _)| *id).collect();
             let action = EventAction::CancelMatches { task: task.display_name(), state, ids };
-            self.settle(by, namespace.clone(), action, (of_state.len(), "it came due meanwhile"), &mut settled).await?;
+            self.settle(by, namespace.clone(), action, of_state.len(), "it came due meanwhile", &mut settled).await?;
         }
         Ok((settled, next))
     }
@@ -65,7 +65,7 @@ impl Service {
         let (action, count, mut settled, next) = self.read(&namespace, move |view| plan_replay(view, &query)).await?;
         let why =
             "the namespace's quotas, or the task's overlap or keys, do not let it fire now, or another request took it";
-        self.settle(by, namespace, action, (count, why), &mut settled).await?;
+        self.settle(by, namespace, action, count, why, &mut settled).await?;
         Ok((settled, next))
     }
 
@@ -85,7 +85,8 @@ impl Service {
         by: &Principal,
         namespace: String,
         action: EventAction,
-        (count, why): (usize, &str),
+        count: usize,
+        why: &str,
         settled: &mut Settled,
     ) -> ServiceResult<()> {
         if count == 0 {
@@ -125,7 +126,7 @@ fn plan_replay(view: &View, query: &MatchQuery) -> ServiceResult<(EventAction, u
             _ => None,
         };
         let withdrawn =
-            watched.map(|delay| matcher.withdrawal(delay, (id.event, &kept.event), inbox.next)).transpose()?;
+            watched.map(|delay| matcher.withdrawal(delay, id.event, &kept.event, inbox.next)).transpose()?;
         let was_watched = kept.is_due || state == Delayed;
         let matched = match (matched, withdrawn) {
             (None, _) => Err("the task's triggers do not match it now".to_owned()),

@@ -59,8 +59,7 @@ impl Service {
         }
         let count = messages.len();
         let why = "the namespace's quota does not allow so large a payload, or another request took it";
-        self.settle(by, namespace, EventAction::SettleRejected { source, messages }, (count, why), &mut settled)
-            .await?;
+        self.settle(by, namespace, EventAction::SettleRejected { source, messages }, count, why, &mut settled).await?;
         Ok((settled, next))
     }
 
@@ -77,7 +76,7 @@ impl Service {
         let (_, (kept, next)) = self.read_rejected(query).await?;
         let count = kept.len();
         let messages = kept.into_iter().map(|kept| (kept.number, None)).collect();
-        self.settle(by, namespace, EventAction::SettleRejected { source, messages }, (count, ""), &mut settled).await?;
+        self.settle(by, namespace, EventAction::SettleRejected { source, messages }, count, "", &mut settled).await?;
         Ok((settled, next))
     }
 

@@ -51,7 +51,7 @@ impl Preview<'_> {
             let now = self.now;
             view.visit_due_matches(&namespace, now, |task, due_at, delayed| {
                 if delayed.fires_at(due_at, self.restored.gap) <= now {
-                    self.add(ResumeAction::Fire, task, "the delay of an event's match has ended", (due_at, 1), None)?;
+                    self.add(ResumeAction::Fire, task, "the delay of an event's match has ended", due_at, 1, None)?;
                 }
                 Ok(())
             })?;
@@ -59,8 +59,9 @@ impl Preview<'_> {
         self.add_delayed_jobs()?;
         for timer in self.view.backfill_timers()? {
             let Some(backfill) = self.view.backfills(timer.task)?.pop() else { continue };
-            let left = (backfill.reached.unwrap_or(backfill.from), u64::from(backfill.total - backfill.handled()));
-            self.add(ResumeAction::Fire, timer.task, "its backfill continues", left, None)?;
+            let first = backfill.reached.unwrap_or(backfill.from);
+            let left = u64::from(backfill.total - backfill.handled());
+            self.add(ResumeAction::Fire, timer.task, "its backfill continues", first, left, None)?;
         }
         preview.held = true;
         preview.since = self.restored.gap.map(|gap| gap.from);
@@ -75,7 +76,8 @@ impl Preview<'_> {
         action: ResumeAction,
         task: TaskId,
         detail: &'static str,
-        (first, count): (Timestamp, u64),
+        first: Timestamp,
+        count: u64,
         run: Option<RunId>,
     ) -> StoreResult<()> {
         let key = (action, task, detail);
@@ -128,19 +130,14 @@ impl Preview<'_> {
                             ResumeAction::Fire,
                             task.id,
                             "it is overdue; `overlap` and `dedup` apply",
-                            (at, 1),
+                            at,
+                            1,
                             None,
                         )?;
                         task.remaining = task.remaining.map(|left| left - 1);
                     }
                     Decision::Lapse { count, reason, .. } if reason.kind() == Kind::Missed => {
-                        self.add(
-                            ResumeAction::Miss,
-                            task.id,
-                            "it is overdue, and is not caught up",
-                            (at, count),
-                            None,
-                        )?;
+                        self.add(ResumeAction::Miss, task.id, "it is overdue, and is not caught up", at, count, None)?;
                     }
                     Decision::Lapse { .. } | Decision::Rearm => {}
                 }
@@ -162,7 +159,7 @@ impl Preview<'_> {
                 let Some((action, detail)) = spec.map(|spec| self.fate(&run, &spec)).transpose()?.flatten() else {
                     continue;
                 };
-                self.add(action, run.task, detail, (run.due_at, 1), Some(run.id))?;
+                self.add(action, run.task, detail, run.due_at, 1, Some(run.id))?;
                 if let Some(link) = run.step().filter(|_| action == ResumeAction::Expire)
                     && let Some(workflow) =
                         self.view.workflow_run(link.run)?.filter(|run| run.graph.first_undo.is_some())
@@ -173,7 +170,8 @@ impl Preview<'_> {
                         ResumeAction::Undo,
                         workflow.context.task,
                         detail,
-                        (run.due_at, 1),
+                        run.due_at,
+                        1,
                         parent.map(|parent| parent.id),
                     )?;
                 }
@@ -246,7 +244,7 @@ impl Preview<'_> {
                 } else {
                     (ResumeAction::Fire, "it is a delayed job that is due")
                 };
-                self.add(action, task.id, detail, (job.due_at, 1), Some(job.id))?;
+                self.add(action, task.id, detail, job.due_at, 1, Some(job.id))?;
             }
             let Some(last) = jobs.last().filter(|_| jobs.len() == PAGE) else { return Ok(()) };
             after = Some((last.due_at, last.id));

@@ -49,13 +49,13 @@ impl Service {
         if let Some(why) = plan.refusal {
             return Err(ServiceError::new(Code::RetryRefused, format!("run {id} cannot be retried like this: {why}")));
         }
-        let mut started =
-            match self.write(by, retry_command(&namespace, (id, run.as_ref()), &request, idempotency)).await {
-                Ok(reply) => triggered(reply, "a retry")?,
-                Err(error) => {
-                    return Err(self.add_explanation(by, &namespace, id, error, |state| !state.is_finished()).await);
-                }
-            };
+        let mut started = match self.write(by, retry_command(&namespace, id, run.as_ref(), &request, idempotency)).await
+        {
+            Ok(reply) => triggered(reply, "a retry")?,
+            Err(error) => {
+                return Err(self.add_explanation(by, &namespace, id, error, |state| !state.is_finished()).await);
+            }
+        };
         self.add_standing_states(&namespace, [&mut started]).await;
         if started.deduplicated {
             return Ok(started);
@@ -81,7 +81,7 @@ impl Service {
         self.read(&namespace.clone(), move |view| {
             let (run, _) = find_run(view, &namespace, id)?;
             let refusal =
-                match campanile_store::dry_run(view, &retry_command(&namespace, (id, Some(&run)), &request, None))? {
+                match campanile_store::dry_run(view, &retry_command(&namespace, id, Some(&run), &request, None))? {
                     Reply::Rejected(rejection) if rejection.code == Code::RetryRefused => Some(rejection.message),
                     // Another run is in the way.
                     Reply::Rejected(rejection) if rejection.code == Code::RunLive && run.state.is_finished() => {
@@ -180,7 +180,8 @@ fn retry_steps(run: Option<&Run>, request: &RetryRequest) -> RetrySteps {
 
 fn retry_command(
     namespace: &str,
-    (id, run): (RunId, Option<&Run>),
+    id: RunId,
+    run: Option<&Run>,
     request: &RetryRequest,
     idempotency: Option<Idempotency>,
 ) -> Command {
@@ -229,8 +230,8 @@ pub(super) fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> Service
     }
     plan.steps = match view.chains().workflow(run.id)?.filter(|_| has_steps) {
         Some(source) if retry.only_undoes => plan_undos(view, &source, retry.resend)?,
-        Some(source) => return Ok(plan_steps(view, &source, (version, payload), &retry)?),
-        None => plan_job(view, (run, task.display_name()), (task.version, payload.as_ref()), request)?,
+        Some(source) => return Ok(plan_steps(view, &source, version, payload, &retry)?),
+        None => plan_job(view, run, task.display_name(), task.version, payload.as_ref(), request)?,
     };
     Ok(plan)
 }
@@ -261,8 +262,10 @@ fn plan_undos(view: &View, run: &WorkflowRun, resends: bool) -> ServiceResult<Ve
 /// Plans the retry of a plain run, or of each part of a fan-out.
 fn plan_job(
     view: &View,
-    (run, name): (&Run, String),
-    (version, payload): (u32, Option<&Json>),
+    run: &Run,
+    name: String,
+    version: u32,
+    payload: Option<&Json>,
     request: &RetryRequest,
 ) -> ServiceResult<Vec<PlannedStep>> {
     let Some(spec) = view.spec(run.task, version)? else { return Ok(Vec::new()) };

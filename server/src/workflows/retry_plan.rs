@@ -31,14 +31,17 @@ const RELIED_ON: &str = "it has failed, and a later result relies on that";
 pub fn plan_steps(
     view: &View,
     source: &WorkflowRun,
-    (version, payload): (u32, Option<Json>),
+    version: u32,
+    payload: Option<Json>,
     retry: &RetrySteps,
 ) -> StoreResult<RetryPlan> {
     let (engine, plan, notes) = Default::default();
     let mut planner = Planner { view, retry, engine, plan, notes, failures: Vec::new(), cost: 0 };
-    let Ok(request) = view.chains().request((source.context.task, version), retry)? else { return Ok(planner.plan) };
+    let Ok((from, options)) = view.chains().request((source.context.task, version), retry)? else {
+        return Ok(planner.plan);
+    };
     let has_succeeded = source.outcome == Some(RunState::Succeeded);
-    let mut walk = Walk::new(view, source, (version, payload), request, has_succeeded)?;
+    let mut walk = Walk::new(view, source, version, payload, from, options, has_succeeded)?;
     walk.run.retry.iter_mut().for_each(|it| it.repeats_optional = has_succeeded && retry.from.is_empty());
     planner.walk(walk, true)?;
     if !retry.force && planner.plan.refusal.is_none() {
@@ -102,8 +105,10 @@ impl<'s> Walk<'s> {
     fn new(
         view: &View,
         source: &'s WorkflowRun,
-        (version, payload): (u32, Option<Json>),
-        (from, options): (StepSet, RetryOptions),
+        version: u32,
+        payload: Option<Json>,
+        from: StepSet,
+        options: RetryOptions,
         seals: bool,
     ) -> StoreResult<Self> {
         let context = WorkflowContext { version, ..source.context.clone() };
@@ -589,7 +594,7 @@ impl Planner<'_> {
         }
         if let Some(child) = child.filter(|_| planned == Plan::Run && work.kind == WorkKind::Child) {
             "its child workflow goes on".clone_into(&mut line.why);
-            input.map_or(Ok(()), |payload| self.child(walk, step, &row, (&child, payload), outlook.is_certain))?;
+            input.map_or(Ok(()), |payload| self.child(walk, step, &row, &child, payload, outlook.is_certain))?;
         }
         Ok((line, None))
     }
@@ -607,7 +612,8 @@ impl Planner<'_> {
         parent: &Walk<'_>,
         step: NumberedStep<'_>,
         row: &StepRow,
-        (child, payload): (&WorkflowRun, Option<Json>),
+        child: &WorkflowRun,
+        payload: Option<Json>,
         is_certain: bool,
     ) -> StoreResult<()> {
         let chains = self.view.chains();
@@ -617,12 +623,13 @@ impl Planner<'_> {
         else {
             return Ok(());
         };
-        let Ok(request) = chains.child_request((run, step.number), (task.id, task.version), row.history.is_repeated)?
+        let Ok((from, options)) =
+            chains.child_request((run, step.number), (task.id, task.version), row.history.is_repeated)?
         else {
             return Ok(());
         };
         let seals = row.record.is_sealed || (row.stands() && step.undo.is_some());
-        let mut walk = Walk::new(self.view, child, (task.version, payload), request, seals)?;
+        let mut walk = Walk::new(self.view, child, task.version, payload, from, options, seals)?;
         let newest = &mut walk.run.recovery.newest_before;
         *newest = (*newest).max(row.history.newest_before).max(run.recovery.newest_before);
         walk.run.newest_in_parents = run.newest_for_child(row);

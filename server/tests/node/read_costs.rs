@@ -75,7 +75,7 @@ impl Api {
 }
 
 /// Returns the rows that a request reads. The node's own work can only add to them, so this takes the least of a few.
-async fn rows_read(disk: &MemDisk, api: &Api, (method, path, body): (&str, &str, &str)) -> (u64, http::Response) {
+async fn rows_read(disk: &MemDisk, api: &Api, method: &str, path: &str, body: &str) -> (u64, http::Response) {
     let mut least = None::<(u64, http::Response)>;
     for _ in 0..3 {
         let before = disk.stats().rows_read;
@@ -103,7 +103,7 @@ async fn measure(disk: &MemDisk, api: &Api, [failed, waiting]: &[String; 2], cut
             let path = values
                 .iter()
                 .fold(route.replace("{code}", "overloaded"), |path, (name, value)| path.replace(name, value));
-            let (rows, response) = rows_read(disk, api, ("GET", &path, "")).await;
+            let (rows, response) = rows_read(disk, api, "GET", &path, "").await;
             // Routes for other kinds of things than `mail` find nothing.
             let has_no_subject =
                 response.status != 200 && (response.status == 404 || response.code() == "not_a_workflow");
@@ -112,7 +112,7 @@ async fn measure(disk: &MemDisk, api: &Api, [failed, waiting]: &[String; 2], cut
         }
     }
     let plan = format!("/v1/namespaces/default/runs/{failed}/retry-plan");
-    let (rows, response) = rows_read(disk, api, ("POST", &plan, "{}")).await;
+    let (rows, response) = rows_read(disk, api, "POST", &plan, "{}").await;
     assert_eq!(response.status, 200, "{}", response.json());
     costs.insert(plan, rows);
     for action in ["cancel", "retry", "move"] {
@@ -121,7 +121,7 @@ async fn measure(disk: &MemDisk, api: &Api, [failed, waiting]: &[String; 2], cut
             let mut token = Value::Null;
             for page in 1..=3 {
                 let selection = json!({"task": task, "dry_run": true, "max": 20, "page_token": token}).to_string();
-                let (rows, response) = rows_read(disk, api, ("POST", &path, &selection)).await;
+                let (rows, response) = rows_read(disk, api, "POST", &path, &selection).await;
                 assert_eq!(response.status, 200, "{}", response.json());
                 costs.insert(format!("page {page} of {path} for {task}"), rows);
                 token = response.json()["next_page_token"].clone();

@@ -41,11 +41,12 @@ pub fn occurrences(
     until: Timestamp,
 ) -> Result<BTreeMap<Timestamp, Occurrence>, ParseError> {
     let mut found = BTreeMap::<_, Occurrence>::new();
-    let span = (anchors.since.as_millis(), until.as_millis());
+    let start = anchors.since.as_millis();
+    let end = until.as_millis();
     for schedule in &spec.schedules {
         let rules = Rules::new(schedule, calendars)?;
         let own = OwnTimes::new(spec, schedule.base(), anchors, reach);
-        for (times, is_own) in [(own.between(span)?, true), (rules.shifted(&own, span)?, false)] {
+        for (times, is_own) in [(own.between(start, end)?, true), (rules.shifted(&own, start, end)?, false)] {
             for at in times {
                 let occurrence = found.entry(Timestamp::from_millis(at)).or_default();
                 occurrence.is_own |= is_own;
@@ -97,7 +98,7 @@ impl OwnTimes {
         Self { spec: TaskSpec { schedules: vec![schedule.clone()], ..spec.clone() }, anchors }
     }
 
-    fn between(&self, (after, until): (i64, i64)) -> Result<Vec<i64>, ParseError> {
+    fn between(&self, after: i64, until: i64) -> Result<Vec<i64>, ParseError> {
         let after = Timestamp::from_millis(after);
         let until = Timestamp::from_millis(until);
         Ok(super::occurrences(&self.spec, self.anchors, after, until)?.into_iter().map(Timestamp::as_millis).collect())
@@ -152,7 +153,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Lists the occurrences that `shift` moves into `(after, until]`.
-    fn shifted(&self, own: &OwnTimes, (after, until): (i64, i64)) -> Result<Vec<i64>, ParseError> {
+    fn shifted(&self, own: &OwnTimes, after: i64, until: i64) -> Result<Vec<i64>, ParseError> {
         let Some(shift) = self.shift else { return Ok(Vec::new()) };
         let step = if shift == Shift::Next { -1 } else { 1 };
         let mut times = Vec::new();
@@ -160,8 +161,8 @@ impl<'a> Rules<'a> {
         for day in days.filter(|day| self.is_working_day(*day)) {
             let others = (1..=limits::SHIFT_DAYS as i64).map(|distance| day + distance * step);
             for other in others.take_while(|other| !self.is_working_day(*other)) {
-                for distance in self.distances((after, until), (other - day) * DAY) {
-                    let candidates = own.between((after + distance, until + distance))?;
+                for distance in self.distances(after, until, (other - day) * DAY) {
+                    let candidates = own.between(after + distance, until + distance)?;
                     // A calendar in another zone may allow a part of a day off. Only excluded occurrences move.
                     let candidates = candidates.into_iter().filter(|at| !self.allows(*at));
                     let moved = candidates.filter(|at| local(&self.day_zone, *at).0 == other);
@@ -183,7 +184,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Returns how much time may pass between an instant in a short span and the local time that is `apart` later.
-    fn distances(&self, (after, until): (i64, i64), apart: i64) -> BTreeSet<i64> {
+    fn distances(&self, after: i64, until: i64, apart: i64) -> BTreeSet<i64> {
         let in_zone = |zone: &Zone| {
             let offsets = |by: i64| {
                 [after + by - LONGEST_CHANGE, until + by + LONGEST_CHANGE].map(|at| zone.offset_at(at / 1000))

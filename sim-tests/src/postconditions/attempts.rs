@@ -55,12 +55,12 @@ fn check_outcome(step: &Step, item: &OutcomeItem, before: Option<&Run>, is_accep
         format!("accepted is {is_accepted} for {item:?}, but the run was {before:?}")
     });
     if let Some(before) = current {
-        check_attempt_ended(step, before, item.result, (item.status, &item.error));
+        check_attempt_ended(step, before, item.result, item.status, &item.error);
     }
 }
 
 /// Checks that a run's current attempt ended with this outcome, status and error.
-pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, reported: (Option<i32>, &str)) {
+pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, status: Option<i32>, error: &str) {
     let Some(run) = step.first_write(before.id) else {
         return step.require(false, || format!("{outcome:?} had no effect on run {}", before.id));
     };
@@ -79,7 +79,7 @@ pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, r
         Outcome::Retry { after, .. } if state == RunState::Retrying => Some(step.time.saturating_add(after)),
         _ => None,
     };
-    let record = run.attempts.last().map(|last| (last.result, (last.status, last.error.as_str())));
+    let record = run.attempts.last().map(|last| (last.result, last.status, last.error.as_str()));
     step.require_of_run(
         run,
         [
@@ -87,7 +87,7 @@ pub(super) fn check_attempt_ended(step: &Step, before: &Run, outcome: Outcome, r
                 "the state and retry time follow from the attempt's outcome",
                 (run.state, run.retry_at) == (state, retry_at),
             ),
-            ("the attempt's record matches its outcome", record == Some((result, reported))),
+            ("the attempt's record matches its outcome", record == Some((result, status, error))),
         ],
     );
 }
@@ -139,7 +139,7 @@ fn check_expired_lease(step: &Step, action: AttemptAction, before: &Run, lease: 
             let outcome = retry_after.map_or(Outcome::TimedOut, |after| Outcome::Retry { after, timed_out: true });
             let hit_deadline = before.ends_by().is_some_and(|deadline| deadline <= lease.times_out);
             let error = run.attempts.last().map_or("", |last| &last.error);
-            check_attempt_ended(step, before, outcome, (None, error));
+            check_attempt_ended(step, before, outcome, None, error);
             // The wording differs between levels 15 and 16.
             let names_timeout = error.contains("timeout") || error.contains("timed out");
             (

@@ -271,7 +271,7 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
         && run.work.as_ref().is_some_and(|work| work.stage == QueueStage::Waiting { since: lease.waited_since });
     match &item.result {
         Completion::Succeeded { output } => {
-            check_attempt_ended(step, before, Outcome::Succeeded, (None, ""));
+            check_attempt_ended(step, before, Outcome::Succeeded, None, "");
             let is_stored =
                 output.as_ref().is_none_or(|output| step.new_rows().has_run_blob(run.id, RunBlob::Output, output));
             step.require_of_run(run, [("the output is stored", is_stored)]);
@@ -291,7 +291,7 @@ fn check_completion(step: &Step, caller: &WorkerName, item: &CompleteItem, befor
             step.require_of_run(run, [("a refused payload costs no attempt", is_uncounted)]);
         }
         Completion::Failed { error, prepared, .. } => {
-            check_attempt_ended(step, before, prepared.unwrap_or(Outcome::Failed), (None, error));
+            check_attempt_ended(step, before, prepared.unwrap_or(Outcome::Failed), None, error);
         }
         Completion::Released | Completion::Declined | Completion::Unhandled | Completion::Postponed(_) => {
             let has_begun = !matches!(item.result, Completion::Declined | Completion::Unhandled)

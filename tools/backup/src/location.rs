@@ -105,7 +105,7 @@ impl Location {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Manifest> {
         let manifest = self.manifest(backup)??;
-        parts::read_pages((&*self.storage, &backup.folder()), &manifest, each, progress).map_err(self.about(backup))?;
+        parts::read_pages(&*self.storage, &backup.folder(), &manifest, each, progress).map_err(self.about(backup))?;
         Ok(manifest)
     }
 

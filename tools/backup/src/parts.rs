@@ -99,7 +99,8 @@ impl Drop for Writer<'_> {
 
 /// Passes on the pages of the backup in `folder`, and checks every part and the digest. `progress` gets the bytes read.
 pub fn read_pages(
-    (storage, folder): (&dyn Storage, &str),
+    storage: &dyn Storage,
+    folder: &str,
     manifest: &Manifest,
     mut each: impl FnMut(DumpPage) -> Result<()>,
     progress: &mut dyn FnMut(u64, u64),

@@ -70,7 +70,7 @@ impl S3 {
     }
 
     /// Sends a request, and retries it while the server is unreachable or busy. Errors never have the signed URL.
-    fn send<'a>(&self, (method, path): (Method, &str), mut action: impl S3Action<'a>, body: &[u8]) -> Result<Vec<u8>> {
+    fn send<'a>(&self, method: Method, path: &str, mut action: impl S3Action<'a>, body: &[u8]) -> Result<Vec<u8>> {
         let mut headers = Vec::new();
         if method == Method::PUT {
             headers.push(("content-md5", STANDARD.encode(Md5::digest(body))));
@@ -143,7 +143,7 @@ impl Storage for S3 {
             let mut action = self.bucket.list_objects_v2(Some(&credentials));
             action.with_prefix(&self.prefix);
             token.into_iter().for_each(|token| action.with_continuation_token(token));
-            let body = self.send((Method::GET, ""), action, &[])?;
+            let body = self.send(Method::GET, "", action, &[])?;
             let page = ListPage::parse(&String::from_utf8_lossy(&body));
             let page = page.map_err(|error| format!("the S3 server's list of files is invalid: {error}"))?;
             paths.extend(page.keys.iter().filter_map(|key| key.strip_prefix(&self.prefix).map(str::to_owned)));
@@ -155,16 +155,16 @@ impl Storage for S3 {
     }
 
     fn read(&self, path: &str) -> Result<Vec<u8>> {
-        self.send((Method::GET, path), self.bucket.get_object(Some(&self.credentials()?), &self.key(path)), &[])
+        self.send(Method::GET, path, self.bucket.get_object(Some(&self.credentials()?), &self.key(path)), &[])
     }
 
     fn write(&self, path: &str, content: &[u8]) -> Result<()> {
-        self.send((Method::PUT, path), self.bucket.put_object(Some(&self.credentials()?), &self.key(path)), content)
+        self.send(Method::PUT, path, self.bucket.put_object(Some(&self.credentials()?), &self.key(path)), content)
             .map(drop)
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        self.send((Method::DELETE, path), self.bucket.delete_object(Some(&self.credentials()?), &self.key(path)), &[])
+        self.send(Method::DELETE, path, self.bucket.delete_object(Some(&self.credentials()?), &self.key(path)), &[])
             .map(drop)
     }
 }

@@ -189,7 +189,7 @@ impl Definitions {
                 insert(&mut self.calendars, name.zip(calendar), document);
             }
             Kind::Broker | Kind::Source | Kind::Hook | Kind::Alert => {
-                let resource = self.resource(document, (kind, checked_name), fields);
+                let resource = self.resource(document, kind, checked_name, fields);
                 insert(&mut self.resources, name.map(|name| (kind, name)).zip(resource), document);
             }
         }
@@ -273,12 +273,7 @@ impl Definitions {
         Some(spec)
     }
 
-    fn resource(
-        &mut self,
-        document: &Document,
-        (kind, name): (Kind, &str),
-        mut fields: Fields<'_>,
-    ) -> Option<Resource> {
+    fn resource(&mut self, document: &Document, kind: Kind, name: &str, mut fields: Fields<'_>) -> Option<Resource> {
         let parsed = match kind {
             Kind::Broker => {
                 // The file's `kind` says `broker`, so the URL decides the broker's own kind.

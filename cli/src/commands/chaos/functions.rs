@@ -51,8 +51,7 @@ async fn handle_run(proxy: &Arc<Proxy>, worker: &str, mut item: RunSteps) -> Res
         } else if step.task.is_some() {
             rule_out_stale(&mut proxy.state(), lease);
         } else {
-            kill =
-                end_body(proxy, (worker, lease), &place, step.doubt.is_none() && step.error.is_none()).await?.or(kill);
+            kill = end_body(proxy, worker, lease, &place, step.doubt.is_none() && step.error.is_none()).await?.or(kill);
         }
     }
     let mut response = proxy.client.store_steps(&StepsRequest::new(worker, vec![item])).await?;
@@ -131,7 +130,8 @@ fn begin_body(state: &mut State, lease: Lease, place: String, step: &mut StepRep
 /// Comes between a body's effect and its commit. Returns a kill that follows the commit.
 async fn end_body(
     proxy: &Proxy,
-    (worker, lease): (&str, Lease),
+    worker: &str,
+    lease: Lease,
     place: &str,
     is_success: bool,
 ) -> Result<Option<Chosen>, Error> {

@@ -86,7 +86,8 @@ impl ProviderClient {
     /// Posts a form to one of the provider's endpoints, as the client.
     pub async fn post(
         &self,
-        (metadata, url): (&Metadata, &str),
+        metadata: &Metadata,
+        url: &str,
         (id, secret): ClientCredentials<'_>,
         fields: &[(&str, &str)],
     ) -> Result<(StatusCode, String), String> {

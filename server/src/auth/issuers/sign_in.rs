@@ -203,11 +203,8 @@ impl SingleSignOn {
         let Ok(provider) = self.provider(&renewal.provider).await else { return };
         let Some(url) = &provider.metadata.revocation_endpoint else { return };
         let fields = [("token", renewal.token.as_str()), ("token_type_hint", "refresh_token")];
-        let status = self
-            .client
-            .post((&provider.metadata, url), provider.credentials(), &fields)
-            .await
-            .map(|(status, _)| status);
+        let status =
+            self.client.post(&provider.metadata, url, provider.credentials(), &fields).await.map(|(status, _)| status);
         if !status.as_ref().is_ok_and(|status| status.is_success()) {
             tracing::warn!(issuer = provider.name, ?status, "cannot revoke a refresh token");
         }
@@ -220,8 +217,8 @@ impl SingleSignOn {
         nonce: Option<&str>,
         clock: &Clock,
     ) -> ServiceResult<SignedIn> {
-        let endpoint = (&provider.metadata, provider.metadata.token_endpoint.as_str());
-        let answer = self.client.post(endpoint, provider.credentials(), grant).await;
+        let url = provider.metadata.token_endpoint.as_str();
+        let answer = self.client.post(&provider.metadata, url, provider.credentials(), grant).await;
         let (status, answer) = answer.map_err(|why| unreachable(provider.name, &why))?;
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
         if !status.is_success() || (answer["id_token"].is_null() && answer["error"].is_string()) {

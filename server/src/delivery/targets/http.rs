@@ -160,7 +160,8 @@ impl Http {
         replica: Replica,
         clock: Clock,
         default_secret: Option<String>,
-        (policy, egress): (NetworkPolicy, Egress),
+        policy: NetworkPolicy,
+        egress: Egress,
         secrets: Secrets,
         max_open: usize,
     ) -> Self {

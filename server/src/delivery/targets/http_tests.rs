@@ -29,9 +29,17 @@ impl MockReceiver {
     async fn with_max_open(connections: usize) -> Self {
         let node = OneNode::start().await;
         let listener = seam::Listener::bind("127.0.0.1:0").await.unwrap();
-        let outbound = (NetworkPolicy::new(Networks::default(), node.replica.clone(), None), Egress::default());
+        let policy = NetworkPolicy::new(Networks::default(), node.replica.clone(), None);
         let secrets = Secrets::new(Vault::default(), node.replica.clone());
-        let targets = Targets::new(node.replica.clone(), node.clock.clone(), None, outbound, secrets, connections);
+        let targets = Targets::new(
+            node.replica.clone(),
+            node.clock.clone(),
+            None,
+            policy,
+            Egress::default(),
+            secrets,
+            connections,
+        );
         Self { node, listener, targets }
     }
 

@@ -39,11 +39,12 @@ impl Targets {
         replica: Replica,
         clock: Clock,
         default_secret: Option<String>,
-        outbound: (NetworkPolicy, Egress),
+        policy: NetworkPolicy,
+        egress: Egress,
         secrets: Secrets,
         max_open: usize,
     ) -> Self {
-        Self { http: Arc::new(http::Http::new(replica, clock, default_secret, outbound, secrets, max_open)) }
+        Self { http: Arc::new(http::Http::new(replica, clock, default_secret, policy, egress, secrets, max_open)) }
     }
 
     fn for_target(&self, target: &Target) -> &dyn Deliver {
@@ -69,11 +70,12 @@ impl Targets {
     pub async fn post(
         &self,
         namespace: &str,
-        to: (&str, &AlertReceiver),
+        url: &str,
+        receiver: &AlertReceiver,
         id: &str,
         body: String,
     ) -> Result<(), Refusal> {
-        self.http.post(namespace, to, id, body).await
+        self.http.post(namespace, url, receiver, id, body).await
     }
 
     /// Sends a mail once, under the network rules and with the secrets of a namespace.

@@ -68,7 +68,7 @@ fn message_of(id: String, namespace: &str, claimed: &LocalRun, target: &PublishT
     let run = &claimed.run;
     let payload = claimed.payload.as_ref();
     let (content_type, body) = if target.format == EventFormat::Cloudevents {
-        (cloudevents::STRUCTURED, cloudevents::of_run(run, (namespace, &claimed.task), &id, payload))
+        (cloudevents::STRUCTURED, cloudevents::of_run(run, namespace, &claimed.task, &id, payload))
     } else {
         ("application/json", payload.map_or("null", |payload| payload.as_str()).into())
     };

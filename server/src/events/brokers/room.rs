@@ -33,7 +33,7 @@ pub(super) fn room(view: &View, namespace: &str) -> StoreResult<Room> {
 }
 
 /// Returns whether another batch could push out a rejected message that is recent, and that the broker no longer has.
-pub(super) fn is_full_of_rejects(view: &View, (namespace, name): (&str, &str), row: &SourceRow) -> StoreResult<bool> {
+pub(super) fn is_full_of_rejects(view: &View, namespace: &str, name: &str, row: &SourceRow) -> StoreResult<bool> {
     let kept = row.details.kept;
     let is_full = kept.count + limits::EVENT_BATCH as u64 > limits::KEPT_MESSAGES
         || kept.bytes + 2 * limits::KEPT_MESSAGE_BYTES as u64 > limits::KEPT_MESSAGES_BYTES;

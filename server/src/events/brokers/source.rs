@@ -208,7 +208,7 @@ impl Source {
         let why = if streak.is_too_long() {
             let last = row.rejects.last().map(|last| format!(", the last because {}", last.detail)).unwrap_or_default();
             format!("it rejected {} messages in a row{last}", streak.rejected)
-        } else if is_full_of_rejects(&self.service.view(), (&self.namespace, name), row)? {
+        } else if is_full_of_rejects(&self.service.view(), &self.namespace, name, row)? {
             format!("it has no room for more than its {} rejected messages", row.details.kept.count)
         } else {
             return Ok(());

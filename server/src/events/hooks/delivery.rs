@@ -27,7 +27,8 @@ pub fn read(
     name: &str,
     hook: &HookSpec,
     verified: Verified,
-    (headers, body): (&HeaderMap, &[u8]),
+    headers: &HeaderMap,
+    body: &[u8],
     max: usize,
 ) -> Result<Delivery, Rejection> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());

@@ -94,7 +94,7 @@ impl Message<'_> {
                 json!({"msgtype": "text", "text": {"content": format!("Campanile {}", self.text())}})
             }
             AlertFormat::Alertmanager => {
-                each.map(|each| alertmanager((self.namespace, self.rule), self.spec, each, now)).collect()
+                each.map(|each| alertmanager(self.namespace, self.rule, self.spec, each, now)).collect()
             }
         })
     }
@@ -135,12 +135,7 @@ fn fill(template: &Json, replace: &impl Fn(&str, Option<&str>) -> Result<String,
     Ok(body)
 }
 
-fn alertmanager(
-    (namespace, name): (&str, &str),
-    spec: &AlertSpec,
-    notification: &Notification,
-    now: Timestamp,
-) -> Value {
+fn alertmanager(namespace: &str, name: &str, spec: &AlertSpec, notification: &Notification, now: Timestamp) -> Value {
     let Notification { alert, is_resolved, at, labels, .. } = notification;
     let label_name = |key: &str| {
         let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");

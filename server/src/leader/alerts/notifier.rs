@@ -316,7 +316,7 @@ impl Notifier {
             xxhash_rust::xxh3::xxh3_64(format!("{:?} {namespace} {alert}", self.replica.cluster_id()).as_bytes());
         let id = format!("alert_{rule:016x}_{id}");
         let envelope = Envelope { id: &id, notifications, to, is_test: false };
-        let refusals = send(&self.targets, (namespace, alert), spec, envelope, self.replica.clock().now()).await;
+        let refusals = send(&self.targets, namespace, alert, spec, envelope, self.replica.clock().now()).await;
         if let Some((_, Refusal { error, .. })) = refusals.last() {
             tracing::warn!(namespace, alert, error, "cannot send the notification of an alert");
         }

@@ -19,7 +19,8 @@ pub struct Envelope<'a> {
 /// Sends a message once, and returns the recipients who have not taken it.
 pub async fn send(
     targets: &Targets,
-    (namespace, rule): (&str, &str),
+    namespace: &str,
+    rule: &str,
     spec: &AlertSpec,
     Envelope { id, notifications, to, is_test }: Envelope<'_>,
     now: Timestamp,
@@ -52,7 +53,7 @@ async fn post(
         let url = endpoint(receiver.format, targets.secrets().fill_in_receiver(namespace, url)?);
         let secret = |name: &str| targets.secrets().value_for(namespace, name, &url);
         let body = message.body(receiver, now, &secret)?;
-        targets.post(namespace, (&url, receiver), id, body.to_string()).await
+        targets.post(namespace, &url, receiver, id, body.to_string()).await
     };
     let mut results = futures::future::join_all(receiver.urls().map(send_to)).await;
     // The members of an Alertmanager cluster do not pass alerts on, so each is told, and one is enough.

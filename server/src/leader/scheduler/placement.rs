@@ -84,7 +84,7 @@ impl Placement {
             self.nodes = view.nodes()?;
             self.shards = view.shards()?;
             self.tables_index = view.index();
-            self.pending_loss = self.pending_loss.filter(|pending| self.is_up_with_fence(*pending));
+            self.pending_loss = self.pending_loss.filter(|&(node, fence)| self.is_up_with_fence(node, fence));
             self.stale = false;
         }
         let replica = &context.replica;
@@ -185,7 +185,7 @@ impl Placement {
         self.pending_loss = row.map(|row| (row.id, row.fence));
     }
 
-    fn is_up_with_fence(&self, (node, fence): (NodeId, Token)) -> bool {
+    fn is_up_with_fence(&self, node: NodeId, fence: Token) -> bool {
         self.nodes.iter().any(|row| row.id == node && row.up && row.fence == fence)
     }
 
@@ -408,9 +408,9 @@ mod tests {
         assert_eq!(lost(&placement, now), Some(NodeId(2)));
         placement.mark_lost(NodeId(2));
         assert_eq!(lost(&placement, late), Some(NodeId(2)), "heartbeats resumed, but the fence is in flight");
-        assert!(placement.is_up_with_fence((NodeId(2), Token(40))));
+        assert!(placement.is_up_with_fence(NodeId(2), Token(40)));
         placement.nodes[1].fence = Token(41);
-        assert!(!placement.is_up_with_fence((NodeId(2), Token(40))));
+        assert!(!placement.is_up_with_fence(NodeId(2), Token(40)));
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Batch {
                     Evaluation::Round { step, rounds: row.rounds, result: settle(self.check_round(&run, key, &row))? }
                 }
                 (StepStage::AwaitingEvent(value), _) => {
-                    match self.waits.check((&self.view, &self.engine), &run, (step, &row, value))? {
+                    match self.waits.check(&self.view, &self.engine, &run, step, &row, value)? {
                         Some(evaluation) => evaluation,
                         None => continue,
                     }
@@ -288,7 +288,7 @@ impl Batch {
     fn check_signal(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<(), Failure> {
         let step = self.view.compiled_step(run, key.step)?;
         let condition = step.signal().and_then(|signal| signal.fail_unless.as_deref());
-        self.fail_unless(run, (key, row), condition, "it was false for the signal")
+        self.fail_unless(run, key, row, condition, "it was false for the signal")
     }
 
     fn check_round(&mut self, run: &WorkflowRun, key: StepKey, row: &StepRow) -> Result<bool, Failure> {
@@ -300,14 +300,15 @@ impl Batch {
             scope.is_true(template)
         })?;
         let condition = repeat.fail_unless.as_deref().filter(|_| is_last);
-        self.fail_unless(run, (key, row), condition, "it was false for the last round").map(|()| is_last)
+        self.fail_unless(run, key, row, condition, "it was false for the last round").map(|()| is_last)
     }
 
     /// Fails with `problem` if a condition is false for the step's output.
     fn fail_unless(
         &mut self,
         run: &WorkflowRun,
-        (key, row): (StepKey, &StepRow),
+        key: StepKey,
+        row: &StepRow,
         condition: Option<&str>,
         problem: &str,
     ) -> Result<(), Failure> {

@@ -39,9 +39,12 @@ impl Waits {
     /// Returns `None` while the step's time is up, and its event may still be in a source.
     pub fn check(
         &mut self,
-        (view, engine): (&View, &Engine),
+        view: &View,
+        engine: &Engine,
         run: &WorkflowRun,
-        (step, row, key): (u32, &StepRow, EventKey),
+        step: u32,
+        row: &StepRow,
+        key: EventKey,
     ) -> StoreResult<Option<Evaluation>> {
         let namespace = &run.context.namespace;
         let definition = view.compiled_step(run, step)?;

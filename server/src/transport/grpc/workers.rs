@@ -57,7 +57,7 @@ impl Workers for Handlers {
             refused: refused
                 .filter_map(|it| Some((it.queue, item_error(Some(it.code), Some(it.detail), None)?)))
                 .collect(),
-            completions: claimed.completions.into_iter().map(|result| completion_result((result, None))).collect(),
+            completions: claimed.completions.into_iter().map(|result| completion_result(result, None)).collect(),
         };
         let rejected = response.completions.iter().flat_map(|result| &result.error);
         let is_forbidden = any_forbidden(response.refused.values().chain(rejected));
@@ -71,7 +71,8 @@ impl Workers for Handlers {
         let report = WorkerReport { worker, runs: runs.iter().map(read).collect() };
         let fields = invalid_fields(&report);
         let results = report.heartbeat(&call.api, &call.caller, call.namespace).await?.runs;
-        let results: Vec<_> = results.into_iter().zip(fields).map(heartbeat_result).collect();
+        let results: Vec<_> =
+            results.into_iter().zip(fields).map(|(result, field)| heartbeat_result(result, field)).collect();
         let is_forbidden = any_forbidden(results.iter().flat_map(|result| &result.error));
         Ok(partial_response(pb::WorkersHeartbeatResponse { results }, is_forbidden))
     }
@@ -83,7 +84,8 @@ impl Workers for Handlers {
         let report = WorkerReport { worker, runs: runs.iter().map(read).collect() };
         let fields = invalid_fields(&report);
         let results = report.complete(&call.api, &call.caller, call.namespace).await?.runs;
-        let results: Vec<_> = results.into_iter().zip(fields).map(completion_result).collect();
+        let results: Vec<_> =
+            results.into_iter().zip(fields).map(|(result, field)| completion_result(result, field)).collect();
         let is_forbidden = any_forbidden(results.iter().flat_map(|result| &result.error));
         Ok(partial_response(pb::WorkersCompleteResponse { results }, is_forbidden))
     }
@@ -161,7 +163,7 @@ fn claimed_run(run: ClaimedAttempt) -> pb::ClaimedRun {
     }
 }
 
-fn heartbeat_result((result, field): (BeatenRun, Option<String>)) -> pb::HeartbeatResult {
+fn heartbeat_result(result: BeatenRun, field: Option<String>) -> pb::HeartbeatResult {
     pb::HeartbeatResult {
         run: result.run.to_string(),
         state: same_variant!(result.state, Holding => LeaseState: Ok | Cancel | Lost | Refused),
@@ -171,7 +173,7 @@ fn heartbeat_result((result, field): (BeatenRun, Option<String>)) -> pb::Heartbe
     }
 }
 
-fn completion_result((result, field): (CompletedRun, Option<String>)) -> pb::CompletionResult {
+fn completion_result(result: CompletedRun, field: Option<String>) -> pb::CompletionResult {
     let state = STATES.iter().find(|(state, _)| Some(state.as_str()) == result.state.as_deref());
     pb::CompletionResult {
         run: result.run.to_string(),

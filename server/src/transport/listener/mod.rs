@@ -54,10 +54,11 @@ pub async fn serve(
     let slots = Arc::new(Semaphore::new(max_connections));
     let connections = Connections::default();
     let timeouts = Timeouts { first_request: limits::REQUEST_READ.to_std(), stalled: WRITE_TIMEOUT };
+    let endpoint = Endpoint { listener: &listener, tls };
     tokio::select! {
         biased;
         () = connections.enforce_timeouts(&timeouts) => {}
-        () = accept((&listener, tls), router, metrics, drain, (&slots, &connections), max_connections) => {}
+        () = accept(endpoint, router, metrics, drain, &slots, &connections, max_connections) => {}
     }
     // All slots are free once every connection has closed.
     let _ = seam::timeout(DRAIN_TIMEOUT, slots.acquire_many(max_connections as u32)).await;
@@ -80,13 +81,19 @@ impl Drop for ConnectionGauge {
     }
 }
 
+struct Endpoint<'a> {
+    listener: &'a seam::Listener,
+    tls: Option<Tls>,
+}
+
 /// Accepts connections until `drain` is signalled.
 async fn accept(
-    (listener, tls): (&seam::Listener, Option<Tls>),
+    Endpoint { listener, tls }: Endpoint<'_>,
     router: Router,
     metrics: Arc<Metrics>,
     mut drain: Drain,
-    (slots, connections): (&Arc<Semaphore>, &Connections),
+    slots: &Arc<Semaphore>,
+    connections: &Connections,
     max_connections: usize,
 ) {
     // One address may use three quarters of the slots. Loopback addresses may use all of them.
@@ -314,7 +321,7 @@ mod tests {
             drop(slots.acquire().await.unwrap());
         };
         tokio::select! {
-            () = accept((&listener, None), router, metrics.clone(), drain, (&slots, &connections), 1) => {}
+            () = accept(Endpoint { listener: &listener, tls: None }, router, metrics.clone(), drain, &slots, &connections, 1) => {}
             () = request => {}
         }
         assert_eq!(metrics.connections.get(), 0);

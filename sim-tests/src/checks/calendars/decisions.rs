@@ -87,7 +87,7 @@ fn find_fault(task: &Task, event: &CalendarEvent) -> Result<Option<String>, Pars
         }
         CalendarEvent::Decided { first, last, count, reason, .. } => {
             let lost = find_lost(task, first.saturating_sub(Millis(1)), task.current().changed_at)?;
-            Ok(lost.or(find_wrong_decision(task, (first, last), count, reason)?))
+            Ok(lost.or(find_wrong_decision(task, first, last, count, reason)?))
         }
         // A change of the task may come before it is re-armed.
         CalendarEvent::Defined { at, .. } | CalendarEvent::Deleted { at, .. } => find_lost(task, at, at),
@@ -105,7 +105,8 @@ fn find_lost(task: &Task, until: Timestamp, shifted_after: Timestamp) -> Result<
 
 fn find_wrong_decision(
     task: &Task,
-    (first, last): (Timestamp, Timestamp),
+    first: Timestamp,
+    last: Timestamp,
     count: u64,
     reason: Option<Reason>,
 ) -> Result<Option<String>, ParseError> {

@@ -129,7 +129,7 @@ impl<'h> Model<'h> {
                 return self.offer(*at, event, *is_duplicate, Arrival::new(*is_from_source, timing.as_ref()));
             }
             InboxEvent::Decided { at, task, id, scheduled_at, reason } => {
-                return self.decide(*at, (*task, id, *scheduled_at), *reason);
+                return self.decide(*at, *task, id, *scheduled_at, *reason);
             }
             InboxEvent::WorkflowEnded { id, scheduled_at, has_succeeded, open_until } => {
                 return self.end_workflow(id, *scheduled_at, *has_succeeded, *open_until);
@@ -249,7 +249,9 @@ impl<'h> Model<'h> {
     fn decide(
         &mut self,
         at: Timestamp,
-        (task, id, scheduled_at): (TaskId, &str, Timestamp),
+        task: TaskId,
+        id: &str,
+        scheduled_at: Timestamp,
         reason: Option<Reason>,
     ) -> Result<(), String> {
         let is_meant = |open: &Match| {

@@ -214,7 +214,7 @@ impl<'l> Finished<'l> {
     }
 
     /// Returns whether a step or an undo ended before another began: by their times, and by their runs in the log.
-    fn precedes(&self, (first, is_undo): (&StepView, bool), (second, is_second_undo): (&StepView, bool)) -> bool {
+    fn precedes(&self, first: &StepView, is_undo: bool, second: &StepView, is_second_undo: bool) -> bool {
         let start = self.runs(&second.step, is_second_undo).iter().map(|run| run.start).min().unwrap_or(usize::MAX);
         let begun = second.started_at.or(second.finished_at);
         first.finished_at.is_none_or(|finished| begun.is_none_or(|begun| finished <= begun))
@@ -292,7 +292,7 @@ impl<'l> Finished<'l> {
     /// Checks that a step whose join holds began only once it did.
     fn check_order(&self, step: &Step, view: &StepView, needs: &[&StepView]) -> Verdict {
         let mut ended =
-            needs.iter().filter(|need| need.finished_at.is_some() && self.precedes((need, false), (view, false)));
+            needs.iter().filter(|need| need.finished_at.is_some() && self.precedes(need, false, view, false));
         let holds = match step.join {
             Join::Count(needed) => ended.filter(|need| self.counted(need) == Succeeded).count() >= needed as usize,
             Join::First => ended.any(|need| need.state == Succeeded),
@@ -300,8 +300,8 @@ impl<'l> Finished<'l> {
         };
         require(holds, "it began before its join held")?;
         let is_before = |other: &StepView| {
-            self.precedes((other, false), (view, false))
-                && other.undo.as_deref().is_none_or(|undo| self.precedes((undo, true), (view, false)))
+            self.precedes(other, false, view, false)
+                && other.undo.as_deref().is_none_or(|undo| self.precedes(undo, true, view, false))
         };
         require(!view.finally || self.main_steps().all(is_before), "it began before the steps and undos had ended")
     }
@@ -516,7 +516,7 @@ impl<'l> Finished<'l> {
         if is_retry {
             action = action.with(json!(""));
         }
-        let is_last = self.main_steps().all(|other| self.precedes((other, false), (undo, true)));
+        let is_last = self.main_steps().all(|other| self.precedes(other, false, undo, true));
         require(is_last, "it began before the steps had ended")?;
         let mut ancestors = BTreeSet::new();
         let mut to_visit = Vec::from_iter(&step.needs);
@@ -526,10 +526,7 @@ impl<'l> Finished<'l> {
             }
         }
         let mut later = ancestors.into_iter().filter_map(|name| self.step(name)?.undo.as_deref());
-        require(
-            later.all(|other| self.precedes((undo, true), (other, true))),
-            "a step that it needs was undone first",
-        )?;
+        require(later.all(|other| self.precedes(undo, true, other, true)), "a step that it needs was undone first")?;
         if undo.items.is_some() {
             return self.check_item_undos(action, undo);
         }

@@ -144,9 +144,9 @@ impl<'p> Explorer<'p> {
                         continue;
                     }
                     let others = match case {
-                        Case::If(value) => self.other_data(path, runs[0], run, (&label, step), Case::If(!value)),
+                        Case::If(value) => self.other_data(path, runs[0], run, &label, step, Case::If(!value)),
                         Case::IsEmpty(value) => {
-                            self.other_data(path, runs[0], run, (&label, step), Case::IsEmpty(!value))
+                            self.other_data(path, runs[0], run, &label, step, Case::IsEmpty(!value))
                         }
                         Case::Works => {
                             trials.extend(self.stops(path, &label, step));
@@ -219,7 +219,8 @@ impl<'p> Explorer<'p> {
         path: &Path,
         top: &EndedRun,
         run: &EndedRun,
-        (label, step): (&str, &Step),
+        label: &str,
+        step: &Step,
         case: Case,
     ) -> Vec<Path> {
         let wanted = condition_for(step, case).filter(|_| self.is_first_try(path, label, case));

@@ -78,7 +78,7 @@ impl Trial {
         xxhash_rust::xxh3::xxh3_64(self.scenario.about.as_bytes()) % 1000
     }
 
-    fn with_fault(&self, (about, fault, distance): (&str, Fault, i64)) -> Self {
+    fn with_fault(&self, about: &str, fault: Fault, distance: i64) -> Self {
         let at = Millis(self.lead.0.saturating_add_signed(distance));
         let about = format!("{}; {about}", self.scenario.about);
         let faults = vec![PlannedFault { at, duration: Some(FAULT_TIME), fault }];
@@ -88,7 +88,7 @@ impl Trial {
     }
 
     pub fn under_faults(&self) -> [Self; 3] {
-        FAULTS.map(|fault| self.with_fault(fault))
+        FAULTS.map(|(about, fault, distance)| self.with_fault(about, fault, distance))
     }
 }
 
@@ -165,8 +165,8 @@ impl<'d> Planner<'d> {
             others.extend((is_idle && by_events.is_empty()).then(|| self.triggered(name, None)));
             others.extend(by_events);
         }
-        let [_, kill, _] = FAULTS;
-        due.chain(others).chain(changes.map(|it| it.with_fault(kill.clone()))).collect()
+        let [_, (about, kill, distance), _] = FAULTS;
+        due.chain(others).chain(changes.map(|it| it.with_fault(about, kill.clone(), distance))).collect()
     }
 
     /// Returns the trials of the tasks that an event or another task could have started, but has not.

@@ -106,7 +106,7 @@ pub async fn growth(options: &BenchOptions) -> Result<Vec<Row>> {
         while batches * (BATCH as u64) < end {
             let body = body.clone();
             let request = move |number| (body.clone(), Some(format!("{:016x}", scatter(number))));
-            send_all(&cluster, (TRIGGER_BATCH, 2), batches..batches + 10, request).await?;
+            send_all(&cluster, TRIGGER_BATCH, 2, batches..batches + 10, request).await?;
             batches += 10;
             wait_until_done(batches * BATCH as u64, &mut workers, &done).await?;
         }

@@ -74,7 +74,8 @@ pub async fn start_workers(
 /// `request` returns a body and its idempotency key.
 pub async fn send_all(
     cluster: &ProcessCluster,
-    (path, connections): (&'static str, usize),
+    path: &'static str,
+    connections: usize,
     numbers: std::ops::Range<u64>,
     request: impl Fn(u64) -> (Bytes, Option<String>) + Clone + Send + 'static,
 ) -> Result<()> {
@@ -145,7 +146,7 @@ async fn submit_and_wait(
 ) -> Result<()> {
     let job = Bytes::from(format!(r#"{{"payload":"{PAYLOAD}"}}"#));
     let request = move |number| (job.clone(), Some(format!("{:016x}", scatter(number))));
-    send_all(cluster, (TRIGGER, 64), numbers.clone(), request).await?;
+    send_all(cluster, TRIGGER, 64, numbers.clone(), request).await?;
     wait_until_done(numbers.end, workers, done).await
 }
 
@@ -167,7 +168,7 @@ pub fn scatter(number: u64) -> u64 {
 /// Submits jobs in batches. Each has these further fields.
 pub async fn submit_batches(cluster: &ProcessCluster, jobs: u64, fields: &str) -> Result<()> {
     let body = Bytes::from(format!("{{{fields}\"payload\":\"{PAYLOAD}\"}}\n").repeat(BATCH));
-    send_all(cluster, (TRIGGER_BATCH, 6), 0..jobs / BATCH as u64, move |_| (body.clone(), None)).await
+    send_all(cluster, TRIGGER_BATCH, 6, 0..jobs / BATCH as u64, move |_| (body.clone(), None)).await
 }
 
 pub async fn batches(options: &BenchOptions) -> Result<Vec<Row>> {

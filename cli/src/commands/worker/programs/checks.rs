@@ -1,6 +1,7 @@
 //! Finds what is wrong with a program on this machine, without starting it.
 
 use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -54,7 +55,7 @@ pub(super) fn check(listed: &Listed, exec: &ExecTarget, directory: &Path) -> Vec
         add(true, "argv", format!("{why}; install the program, or correct `argv`"));
     }
     let shell = shell_script(exec);
-    if let Some(argument) = shell.and_then(|(script, arguments)| unread_argument(script, arguments)) {
+    if let Some(argument) = shell.clone().and_then(|(script, arguments)| unread_argument(script, arguments)) {
         let advice = "add \"$@\" to the script, or run the program without a shell";
         add(false, "argv", format!("the script never reads its argument ${argument}; {advice}"));
     }
@@ -98,25 +99,25 @@ fn is_one_of(program: &str, names: &[&str]) -> bool {
     names.contains(&name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'))
 }
 
-/// Returns the script that a shell gets as text, and the numbers of its first and last argument.
-fn shell_script(exec: &ExecTarget) -> Option<(&str, (usize, usize))> {
+/// Returns the script that a shell gets as text, and the numbers of its arguments.
+fn shell_script(exec: &ExecTarget) -> Option<(&str, RangeInclusive<usize>)> {
     match exec.argv.as_slice() {
-        [script, rest @ ..] if exec.shell => Some((script.as_str(), (1, rest.len()))),
+        [script, rest @ ..] if exec.shell => Some((script.as_str(), 1..=rest.len())),
         [shell, option, script, rest @ ..] if option == "-c" && is_one_of(shell, &SHELLS) => {
             // The first is `$0`, which is only a placeholder if others follow.
             let first = usize::from(rest.len() != 1);
-            Some((script.as_str(), (first, rest.len().saturating_sub(1))))
+            Some((script.as_str(), first..=rest.len().saturating_sub(1)))
         }
         _ => None,
     }
 }
 
 /// Returns the number of the first argument in this range that a script does not mention.
-fn unread_argument(script: &str, (first, last): (usize, usize)) -> Option<usize> {
+fn unread_argument(script: &str, mut arguments: RangeInclusive<usize>) -> Option<usize> {
     let mentions = |name: &str| script.contains(&format!("${name}")) || script.contains(&format!("${{{name}"));
     let mut words = script.split([' ', '\t', '\n', ';']);
     let reads_all = mentions("@") || mentions("*") || words.any(|word| matches!(word, "shift" | "getopts"));
-    (first..=last).find(|number| !(mentions(&number.to_string()) || (reads_all && *number > 0)))
+    arguments.find(|number| !(mentions(&number.to_string()) || (reads_all && *number > 0)))
 }
 
 /// Returns the first words of a script, as far as a shell takes them literally.

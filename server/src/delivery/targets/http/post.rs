@@ -20,7 +20,8 @@ impl Http {
     pub async fn post(
         &self,
         namespace: &str,
-        (url, receiver): (&str, &AlertReceiver),
+        url: &str,
+        receiver: &AlertReceiver,
         id: &str,
         body: String,
     ) -> Result<(), Refusal> {

@@ -23,8 +23,9 @@ pub(super) const AGENT: HeaderValue = HeaderValue::from_static(concat!("campanil
 impl Http {
     pub(super) fn request(&self, attempt: &Attempt, target: &HttpTarget) -> Result<Request<Full<Bytes>>, SendResult> {
         let Attempt { run, spec, namespace, task_name, .. } = attempt;
-        let task = (&**namespace, run.task_name(task_name));
-        let values = target.templates.then(|| Values::new(spec, task, spec.payload.as_ref(), run.scheduled_for()));
+        let task = run.task_name(task_name);
+        let values =
+            target.templates.then(|| Values::new(spec, namespace, task, spec.payload.as_ref(), run.scheduled_for()));
         let mut url = values.as_ref().map(|values| values.url(&target.url)).transpose().map_err(permanent)?;
         // The run's values are percent-encoded by now, so none can name a secret.
         if target.url.contains("{{") {
@@ -36,13 +37,14 @@ impl Http {
                 FillError::Value(error) => permanent(error),
             })?;
         let signing = self.secrets.signing_secrets(namespace, target, self.clock.now()).map_err(retryable)?;
-        self.build_request(attempt, (target, url.as_ref().unwrap_or(&target.url)), &headers, signing).map_err(permanent)
+        self.build_request(attempt, target, url.as_ref().unwrap_or(&target.url), &headers, signing).map_err(permanent)
     }
 
     fn build_request(
         &self,
         attempt: &Attempt,
-        (target, url): (&HttpTarget, &str),
+        target: &HttpTarget,
+        url: &str,
         task_headers: &BTreeMap<String, String>,
         mut signing: Vec<String>,
     ) -> Result<Request<Full<Bytes>>, String> {
@@ -51,7 +53,7 @@ impl Http {
         let cluster = self.replica.cluster_id().ok_or("this node is not in a cluster yet")?;
         let id = cluster.webhook_id(run.work_id());
         let (body, content_type) = if target.format == EventFormat::Cloudevents {
-            let event = cloudevents::of_run(run, (&attempt.namespace, &attempt.task_name), &id, payload);
+            let event = cloudevents::of_run(run, &attempt.namespace, &attempt.task_name, &id, payload);
             (Bytes::from(event), Some(cloudevents::STRUCTURED))
         } else {
             let payload = payload.filter(|_| !(target.templates && target.method == HttpMethod::Get));

@@ -223,7 +223,7 @@ impl<'o> Order<'o> {
         let payload = retry.payload.clone().unwrap_or_else(|| Json::from_value(&self.payload));
         self.promised.clear();
         if !retry.only_undoes && self.cluster.view().level().has(Rule::WorkRecords) {
-            let plan = plan_steps(&self.cluster.view(), &self.read().1, (1, Some(payload.clone())), &retry).unwrap();
+            let plan = plan_steps(&self.cluster.view(), &self.read().1, 1, Some(payload.clone()), &retry).unwrap();
             self.has_ignored_refusal |= plan.refusal.is_some();
             let kept =
                 plan.steps.into_iter().filter(|it| it.action == "keep" && it.why.is_empty() && it.items.is_none());
