@@ -305,7 +305,8 @@ impl Recorded {
         let chain = run.chain.unwrap_or_default();
         let row = &mut self.row;
         if run.recovery.options.is_fork && !row.stands() && row.record.latest.is_none() {
-            (row.work, self.sent) = Default::default();
+            row.work = Default::default();
+            self.sent = None;
         }
         if chain.seals {
             row.record.is_sealed |= row.stands() || self.child.is_some();

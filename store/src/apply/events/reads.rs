@@ -35,7 +35,8 @@ impl Apply<'_> {
                 row.error = None;
                 row.revision = self.next_log_position();
                 let details = &mut *row.details;
-                (details.old_topics, details.seeks) = Default::default();
+                details.old_topics = Default::default();
+                details.seeks = Default::default();
                 details.caught_up_in = read.caught_up_in;
                 details.warning = read.warning.clone();
                 details.client_id = details.client_id.take().or_else(|| read.client_id.clone());

@@ -195,8 +195,10 @@ impl Driver<'_, '_> {
         (source.from, start.options) = request.map_err(ApplyError::Rejected)?;
         // A person asks for one repeat, and not for one in each run of the step's `retry`.
         if row.rounds > 0 {
-            (source.from, start.options.child_from, start.options.resends, start.options.is_forced) =
-                Default::default();
+            source.from = StepSet::default();
+            start.options.child_from.clear();
+            start.options.resends = false;
+            start.options.is_forced = false;
         }
         Ok(())
     }

@@ -64,7 +64,9 @@ impl Driver<'_, '_> {
     ) -> StoreResult<Option<StepRow>> {
         let mut copy = StepRow { kept: true, owns_run: false, resumes: None, carried_items: 0, ..row.clone() };
         if row.stage.state() == StepState::Skipped {
-            (copy.record, copy.work, copy.history) = Default::default();
+            copy.record = Default::default();
+            copy.work = Default::default();
+            copy.history = Default::default();
         } else if row.items.is_some() {
             copy.record = row.carried_record(old);
             copy.record.is_sealed |= self.run.chain.is_some_and(|chain| chain.seals);
