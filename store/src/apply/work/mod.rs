@@ -422,21 +422,7 @@ impl Apply<'_> {
                 self.finish_attempt(run, task, Outcome::Succeeded, AttemptReport::default())?
             }
             Completion::Failed { error, retry, prepared } => {
-                self.store_failure_texts(&mut run, item);
-                // A function that cannot read its payload has not reached its stored steps.
-                if *retry == RetryAsked::Never || (*retry == RetryAsked::Unreadable && run.details.journal.is_none()) {
-                    self.set_work_state(&mut run, WorkState::Refused);
-                }
-                let not_reassigned =
-                    if *retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
-                match not_reassigned {
-                    Some(run) => {
-                        let report =
-                            AttemptReport { status: None, error: error.clone(), failure: self.reported_failure(item) };
-                        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), report)?
-                    }
-                    None => RunState::Pending,
-                }
+                self.fail_as_reported(run, task, item, error, *retry, *prepared)?
             }
         };
         Ok(CompleteReply::Taken(state))
@@ -494,6 +480,27 @@ impl Apply<'_> {
         let left = run.ends_by().map_or(Millis(u64::MAX), |deadline| Millis(deadline.since(self.time).0 + 1));
         self.requeue_after(run, delay.min(left))?;
         Ok(())
+    }
+
+    /// Ends an attempt that its worker reports as failed, unless the run moves to another node.
+    fn fail_as_reported(
+        &mut self,
+        mut run: Run,
+        task: Option<TaskState>,
+        item: &CompleteItem,
+        error: &str,
+        retry: RetryAsked,
+        prepared: Option<Outcome>,
+    ) -> ApplyResult<RunState> {
+        self.store_failure_texts(&mut run, item);
+        // A function that cannot read its payload has not reached its stored steps.
+        if retry == RetryAsked::Never || (retry == RetryAsked::Unreadable && run.details.journal.is_none()) {
+            self.set_work_state(&mut run, WorkState::Refused);
+        }
+        let not_reassigned = if retry == RetryAsked::Elsewhere { self.reassign_unrunnable(run)? } else { Some(run) };
+        let Some(run) = not_reassigned else { return Ok(RunState::Pending) };
+        let report = AttemptReport { status: None, error: error.to_owned(), failure: self.reported_failure(item) };
+        self.finish_attempt(run, task, prepared.unwrap_or(Outcome::Failed), report)
     }
 
     /// Stores the stack trace and the end of the log that a worker has sent with a failure.

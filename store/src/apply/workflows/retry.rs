@@ -51,7 +51,7 @@ impl Apply<'_> {
             policy.deadline = None;
             policy.start_by = None;
         }
-        let (source, options) = self.source_of_retry(&run, &earlier, (task.id, version), retry)?;
+        let (source, options) = self.source_of_retry(&run, &earlier, version, retry)?;
         let payload = match &retry.payload {
             Some(payload) => Some(payload.clone()),
             None if version == run.version => schema::run_blob(&self.read(), id, RunBlob::Payload)?,
@@ -114,17 +114,16 @@ impl Apply<'_> {
         Ok(earlier)
     }
 
-    /// Resolves which steps of `run` a retry in `graph` repeats, and which it keeps.
+    /// Resolves which steps of `run` a retry with `version` repeats, and which it keeps.
     fn source_of_retry(
         &self,
         run: &Run,
         earlier: &WorkflowRun,
-        graph: GraphId,
+        version: u32,
         retry: &RetrySteps,
     ) -> ApplyResult<(RetrySource, RetryOptions)> {
         let id = run.id;
-        let (_, version) = graph;
-        let (from, mut options) = self.resolve_request(graph, retry)?;
+        let (from, mut options) = self.resolve_request((run.task, version), retry)?;
         options.is_fork = run.details.retried_as.is_some();
         // The only failed steps of a run that succeeded are optional ones.
         let repeats_optional = run.state == RunState::Succeeded && retry.from.is_empty() && !retry.repeats_all;
