@@ -72,7 +72,7 @@ impl Service {
         self.barrier(consistency).await?;
         self.read(&namespace.clone(), move |view| {
             check_queue(view, &namespace, &queue)?;
-            to_run_views(view, view.runs_in_queue((&namespace, &queue), after, max)?)
+            to_run_views(view, view.runs_in_queue(&namespace, &queue, after, max)?)
         })
         .await
     }

@@ -540,7 +540,7 @@ impl Planner<'_> {
         let has_effect = view.chains().has_effect(&step, &row)?;
         let may_be_replaced = matches!(place, Place::Dropped { may_be_replaced: true });
         work.is_replaced = has_effect && may_be_replaced;
-        let moved = view.chains().plan_moved(run, (step.number, &step.action), &row)?.filter(|_| !is_dropped);
+        let moved = view.chains().plan_moved(run, step.number, &step.action, &row)?.filter(|_| !is_dropped);
         let guard = if is_dropped { None } else { self.guard(walk, step, &row)? };
         if guard == Some(Plan::Keep) {
             return Ok((planned_step(name, "keep", RELIED_ON), None));
@@ -624,7 +624,7 @@ impl Planner<'_> {
             return Ok(());
         };
         let Ok((from, options)) =
-            chains.child_request((run, step.number), (task.id, task.version), row.history.is_repeated)?
+            chains.child_request(run, step.number, (task.id, task.version), row.history.is_repeated)?
         else {
             return Ok(());
         };

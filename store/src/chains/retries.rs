@@ -99,12 +99,7 @@ impl Chains<'_> {
     }
 
     /// Returns what must happen instead of running an action whose task cannot continue the work in this row.
-    pub fn plan_moved(
-        self,
-        run: &WorkflowRun,
-        (step, action): (u32, &Action),
-        row: &StepRow,
-    ) -> StoreResult<Option<Plan>> {
+    pub fn plan_moved(self, run: &WorkflowRun, step: u32, action: &Action, row: &StepRow) -> StoreResult<Option<Plan>> {
         let is_begun = row.work.is_in_doubt() || row.record.holds_latest;
         let has_failed_run = row.record.latest.is_some() && row.work.state == WorkState::NotMade;
         if row.stands() || !(is_begun || has_failed_run) {
@@ -206,7 +201,8 @@ impl Chains<'_> {
     /// Returns what a step of `parent` asks of the retry of its child workflow. `repeats` is for all of its steps.
     pub fn child_request(
         self,
-        (parent, step): (&WorkflowRun, u32),
+        parent: &WorkflowRun,
+        step: u32,
         child: GraphId,
         repeats: bool,
     ) -> StoreResult<Result<(StepSet, RetryOptions), Rejection>> {

@@ -386,14 +386,20 @@ impl View {
     }
 
     /// Lists a queue's unfinished runs, both waiting and leased, oldest first.
-    pub fn runs_in_queue(&self, queue: (&str, &str), after: Option<Vec<u8>>, max: usize) -> StoreResult<Page<Run>> {
+    pub fn runs_in_queue(
+        &self,
+        namespace: &str,
+        queue: &str,
+        after: Option<Vec<u8>>,
+        max: usize,
+    ) -> StoreResult<Page<Run>> {
         let mut builder = PageBuilder::new(max);
         let after = after.and_then(|key| key.first_chunk().copied()).map(|id| RunId(u64::from_be_bytes(id)));
-        for run in self.runs_in(RunScope::of_queue(queue.0, queue.1, &[RunKind::Pending, RunKind::Started]), after)? {
+        for run in self.runs_in(RunScope::of_queue(namespace, queue, &[RunKind::Pending, RunKind::Started]), after)? {
             let run = run?;
             let key = schema::run_key(run.id);
             let route = run.work.as_ref().map(|work| (work.route.namespace.as_str(), work.route.queue.as_str()));
-            if !builder.push((route == Some(queue)).then_some(run), || key.to_vec()) {
+            if !builder.push((route == Some((namespace, queue))).then_some(run), || key.to_vec()) {
                 break;
             }
         }

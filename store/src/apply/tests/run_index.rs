@@ -116,7 +116,7 @@ fn lists_are_the_same_before_while_and_after_the_sets_are_filled() {
     loop {
         assert_eq!(list(&m, in_states(&[RunState::Running])), [leased, sent]);
         assert_eq!(list_oldest(&m, in_states(&[RunState::Pending, RunState::Failed])), [failed, waiting]);
-        let queued = m.view().runs_in_queue(("default", "mail"), None, 9).unwrap().items;
+        let queued = m.view().runs_in_queue("default", "mail", None, 9).unwrap().items;
         assert_eq!(queued.iter().map(|run| run.id).collect::<Vec<_>>(), [leased, waiting]);
         assert_eq!(m.view().waiting_since("default", "mail").unwrap(), Some(at(0)));
         assert_eq!(m.view().check_integrity().unwrap(), Vec::<String>::new());

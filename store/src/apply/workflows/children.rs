@@ -188,7 +188,8 @@ impl Driver<'_, '_> {
         start.newest_in_parents = self.run.newest_for_child(row);
         let Some(source) = &mut start.retry else { return Ok(()) };
         let request = Chains(&self.apply.read()).child_request(
-            (&self.run, step),
+            &self.run,
+            step,
             (task.id, task.version),
             row.history.is_repeated,
         )?;

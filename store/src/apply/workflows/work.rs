@@ -35,7 +35,7 @@ impl Driver<'_, '_> {
         let run = if row.rounds > 0 { row.work.run } else { Some(self.run.input_run(step.numbered(key.step), row)) };
         let work = self.describe_work(key, row, step, input)?;
         let is_child = work.kind == WorkKind::Child;
-        let moved = Chains(&self.apply.read()).plan_moved(&self.run, (key.step, step.action(key.is_undo())), row)?;
+        let moved = Chains(&self.apply.read()).plan_moved(&self.run, key.step, step.action(key.is_undo()), row)?;
         let is_redirected = self.has(Rule::GuardedResults)
             && Chains(&self.apply.read()).is_redirected(&self.run, step, key.is_undo(), row)?;
         let moved = moved.or(is_redirected.then_some(Plan::Stop(StopReason::DoubtRedirected)));
