@@ -247,15 +247,7 @@ impl Flags {
         let level = self.level.unwrap_or(Level::NEWEST);
         let defaults = Defaults::of(&spec, level);
         let old_clock = Clock::of(&spec);
-        // Schedules are removed last, so that a schedule of another kind can take over their remaining calendars.
-        let (kinds, fields): (Vec<&str>, Vec<&str>) = self
-            .remove
-            .iter()
-            .map(String::as_str)
-            .partition(|part| spec.schedules.iter().any(|one| kind(one) == *part));
-        fields.into_iter().try_for_each(|field| remove(field, &mut spec))?;
-        let replaced = spec.schedules.clone();
-        kinds.into_iter().try_for_each(|field| remove(field, &mut spec))?;
+        let replaced = remove_all(&self.remove, &mut spec)?;
         let counts = [self.cron.len(), self.at.len(), self.delay.len(), self.every.len(), self.repeat.len()];
         if counts.iter().any(|count| *count > 0) {
             spec.schedules.clear();
@@ -311,23 +303,38 @@ impl Flags {
         set(&mut spec.timeout, self.timeout);
         set(&mut spec.catch_up.window, self.catch_up_window);
         if let Some(max_attempts) = self.max_attempts {
-            let retry = match &mut spec.target {
-                Target::Workflow(workflow) => workflow.defaults.retry.get_or_insert_default(),
-                _ => &mut spec.retry,
-            };
-            // As in a file, a number of attempts ends the long retries of a webhook.
-            if *retry == Retry::FOR_A_DAY {
-                *retry = Retry::default();
-            }
-            retry.max_attempts = max_attempts;
-            if max_attempts > 1 && spec.delivery == Delivery::AtMostOnce {
-                let why =
-                    "at_most_once allows one attempt; give --delivery at_least_once for retries, or no --max-attempts";
-                return Err(Failure::usage(why));
-            }
+            set_max_attempts(&mut spec, max_attempts)?;
         }
         Ok(spec)
     }
+}
+
+/// Removes what `--remove` names. Returns the schedules as they were just before some of them were removed.
+fn remove_all(parts: &[String], spec: &mut TaskSpec) -> Result<Vec<Schedule>, Failure> {
+    // Schedules are removed last, so that a schedule of another kind can take over their remaining calendars.
+    let (kinds, fields): (Vec<&str>, Vec<&str>) =
+        parts.iter().map(String::as_str).partition(|part| spec.schedules.iter().any(|one| kind(one) == *part));
+    fields.into_iter().try_for_each(|field| remove(field, spec))?;
+    let replaced = spec.schedules.clone();
+    kinds.into_iter().try_for_each(|field| remove(field, spec))?;
+    Ok(replaced)
+}
+
+fn set_max_attempts(spec: &mut TaskSpec, max_attempts: u32) -> Result<(), Failure> {
+    let retry = match &mut spec.target {
+        Target::Workflow(workflow) => workflow.defaults.retry.get_or_insert_default(),
+        _ => &mut spec.retry,
+    };
+    // As in a file, a number of attempts ends the long retries of a webhook.
+    if *retry == Retry::FOR_A_DAY {
+        *retry = Retry::default();
+    }
+    retry.max_attempts = max_attempts;
+    if max_attempts > 1 && spec.delivery == Delivery::AtMostOnce {
+        let why = "at_most_once allows one attempt; give --delivery at_least_once for retries, or no --max-attempts";
+        return Err(Failure::usage(why));
+    }
+    Ok(())
 }
 
 /// Gives the policies that had their defaults `before` a change the defaults of the changed definition.

@@ -359,6 +359,16 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         ("callback", run.callback.map(|task| format!("by task {task}")).unwrap_or_default()),
     ]);
     text += &recovery::describe_unsettled(run);
+    text += &attempt_tables(run, clock);
+    for details in run.output_tail.iter().chain(&run.stack) {
+        text.push_str(&format!("\n{details}"));
+    }
+    text
+}
+
+/// Formats the attempts that have ended, and the workers that have started the run.
+fn attempt_tables(run: &RunView, clock: &Clock) -> String {
+    let mut text = String::new();
     if !run.attempts.is_empty() {
         let rows = run.attempts.iter().map(|attempt| {
             vec![
@@ -380,9 +390,6 @@ fn describe_in(run: &RunView, clock: &Clock) -> String {
         });
         text.push('\n');
         text.push_str(&table(&["ATTEMPT", "WORKER", "STARTED", ""], rows));
-    }
-    for details in run.output_tail.iter().chain(&run.stack) {
-        text.push_str(&format!("\n{details}"));
     }
     text
 }

@@ -97,22 +97,7 @@ impl Settings {
         let peer_tls = tls_files(("peer_cert", &self.peer_cert), ("peer_key", &self.peer_key), peer_ca, true)?;
         let insecure = self.insecure == Some(true);
         let merged = self.with_fallback(Self::defaults());
-        let mut labels = merged.labels.unwrap_or_default().0;
-        for (key, zone) in [("zone", &merged.zone), ("preferred_zone", &merged.preferred_zone)] {
-            let Some(zone) = zone else { continue };
-            let is_plain = zone.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-            if !is_plain || !(1..=ZONE_BYTES).contains(&zone.len()) {
-                return Err(ConfigError::invalid(
-                    key,
-                    format!("must be 1 to {ZONE_BYTES} letters, digits, dots, hyphens and underscores"),
-                ));
-            }
-        }
-        if let Some(zone) = merged.zone
-            && let Some(label) = labels.insert(ZONE_LABEL.to_owned(), zone.clone()).filter(|label| *label != zone)
-        {
-            return Err(ConfigError::invalid("zone", format!("is {zone:?}, but the label zone is {label:?}")));
-        }
+        let labels = labels_with_zone(&merged)?;
         let block_cache_bytes = usize::try_from(required("block_cache", merged.block_cache)?.0).unwrap_or(usize::MAX);
         if block_cache_bytes < 1 << 20 {
             return Err(ConfigError::invalid("block_cache", "must be at least 1MiB"));
@@ -173,4 +158,25 @@ impl Settings {
         }
         Ok(config)
     }
+}
+
+/// Checks the names of the zones, and returns the node's labels with its zone among them.
+fn labels_with_zone(settings: &Settings) -> Result<Labels, ConfigError> {
+    let mut labels = settings.labels.clone().unwrap_or_default().0;
+    for (key, zone) in [("zone", &settings.zone), ("preferred_zone", &settings.preferred_zone)] {
+        let Some(zone) = zone else { continue };
+        let is_plain = zone.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        if !is_plain || !(1..=ZONE_BYTES).contains(&zone.len()) {
+            return Err(ConfigError::invalid(
+                key,
+                format!("must be 1 to {ZONE_BYTES} letters, digits, dots, hyphens and underscores"),
+            ));
+        }
+    }
+    if let Some(zone) = &settings.zone
+        && let Some(label) = labels.insert(ZONE_LABEL.to_owned(), zone.clone()).filter(|label| label != zone)
+    {
+        return Err(ConfigError::invalid("zone", format!("is {zone:?}, but the label zone is {label:?}")));
+    }
+    Ok(labels)
 }

@@ -368,19 +368,7 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     if exec.capture_text && !exec.capture {
         return Err(invalid("target.exec.capture_text", "capture_text needs capture"));
     }
-    for (kind, name, value) in exec.variables() {
-        let field = format!("target.exec.{kind}.{name}");
-        if kind == "vars"
-            && (exec.env.contains_key(name) || secret_parts(value).iter().any(|(_, secret)| secret.is_some()))
-        {
-            return Err(invalid(field, "a variable in vars cannot refer to a secret, or also be in env"));
-        }
-        if name.is_empty() || name.contains(['=', '\0']) || name.starts_with("CAMPANILE_") {
-            let why = "a variable name must not be empty, contain =, or start with CAMPANILE_";
-            return Err(invalid(field, why));
-        }
-        check_secret_placeholders(&field, value)?;
-    }
+    check_exec_variables(exec)?;
     if exec.cwd.as_ref().is_some_and(|cwd| !cwd.starts_with('/')) {
         return Err(invalid("target.exec.cwd", "the working directory must be an absolute path"));
     }
@@ -401,6 +389,27 @@ fn check_exec(exec: &ExecTarget) -> Result<(), Rejection> {
     if resource_limits.contains(&Some(0)) {
         return Err(invalid("target.exec.limits", "limits must be greater than zero"));
     }
+    check_exit_codes(exec)
+}
+
+fn check_exec_variables(exec: &ExecTarget) -> Result<(), Rejection> {
+    for (kind, name, value) in exec.variables() {
+        let field = format!("target.exec.{kind}.{name}");
+        if kind == "vars"
+            && (exec.env.contains_key(name) || secret_parts(value).iter().any(|(_, secret)| secret.is_some()))
+        {
+            return Err(invalid(field, "a variable in vars cannot refer to a secret, or also be in env"));
+        }
+        if name.is_empty() || name.contains(['=', '\0']) || name.starts_with("CAMPANILE_") {
+            let why = "a variable name must not be empty, contain =, or start with CAMPANILE_";
+            return Err(invalid(field, why));
+        }
+        check_secret_placeholders(&field, value)?;
+    }
+    Ok(())
+}
+
+fn check_exit_codes(exec: &ExecTarget) -> Result<(), Rejection> {
     if exec.success.is_empty() {
         return Err(invalid("target.exec.success", "list at least one exit code, or the command can never succeed"));
     }

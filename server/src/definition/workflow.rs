@@ -80,6 +80,24 @@ fn check_step_name(path: &str, name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
+fn check_one_kind(path: &str, name: &str, step: &Step) -> Result<(), Rejection> {
+    let kinds = [
+        step.target.is_some(),
+        step.task.is_some(),
+        step.sleep.is_some(),
+        step.sleep_until.is_some(),
+        step.signal.is_some(),
+        step.event.is_some(),
+    ];
+    if kinds.into_iter().filter(|is_set| *is_set).count() != 1 {
+        let message = format!(
+            "step {name:?} must have exactly one of target, task, sleep, sleep_until, event and signal (as in `signal: {{}}`)"
+        );
+        return Err(invalid(path, message));
+    }
+    Ok(())
+}
+
 /// When an expression is evaluated, which decides the steps that it may read.
 #[derive(Clone, Copy)]
 enum Reader {
@@ -102,20 +120,7 @@ impl Checker<'_> {
         let path = Workflow::step_path(name, is_finally);
         let field = |name: &str| format!("{path}.{name}");
         check_step_name(&path, name)?;
-        let kinds = [
-            step.target.is_some(),
-            step.task.is_some(),
-            step.sleep.is_some(),
-            step.sleep_until.is_some(),
-            step.signal.is_some(),
-            step.event.is_some(),
-        ];
-        if kinds.into_iter().filter(|is_set| *is_set).count() != 1 {
-            let message = format!(
-                "step {name:?} must have exactly one of target, task, sleep, sleep_until, event and signal (as in `signal: {{}}`)"
-            );
-            return Err(invalid(path, message));
-        }
+        check_one_kind(&path, name, step)?;
         if let Join::Count(count) = step.join
             && !(1..=step.needs.len()).contains(&(count as usize))
         {
@@ -128,6 +133,13 @@ impl Checker<'_> {
             self.check_race(&field("join"), number)?;
         }
         self.check_action(&path, step)?;
+        self.check_options(&path, number, step)?;
+        self.check_undo(&path, step, is_finally)
+    }
+
+    /// Checks a step's optional fields, and the expressions in them.
+    fn check_options(&self, path: &str, number: usize, step: &Step) -> Result<(), Rejection> {
+        let field = |name: &str| format!("{path}.{name}");
         let reader = Reader::Step(number);
         let text = |expression: &String| Json::from_value(&expression.as_str().into());
         let items: &[Variable] = if step.for_each.is_some() { &[Variable::Item, Variable::Index] } else { &[] };
@@ -177,6 +189,11 @@ impl Checker<'_> {
         if let Some(condition) = step.signal.as_ref().and_then(|signal| signal.fail_unless.as_ref()) {
             self.check_template(&field("signal.fail_unless"), &text(condition), reader, &[Variable::Output])?;
         }
+        Ok(())
+    }
+
+    fn check_undo(&self, path: &str, step: &Step, is_finally: bool) -> Result<(), Rejection> {
+        let field = |name: &str| format!("{path}.{name}");
         let Some(undo) = step.undo_step() else { return Ok(()) };
         if is_finally {
             return Err(invalid(field("undo"), "a finally step cannot have an undo, because it runs after the undos"));

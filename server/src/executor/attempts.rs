@@ -311,52 +311,13 @@ impl Backends {
         mut deadline: watch::Receiver<AttemptDeadline>,
     ) -> Option<Ended> {
         let (cancel_tx, cancel_rx) = watch::channel(false);
-        let run = &claimed.run;
-        let context = HandlerContext {
-            run: run.id,
-            task: claimed.task.clone(),
-            attempt: run.attempt,
-            token: run.token,
-            occurrence: run.work_id(),
-            scheduled_at: run.scheduled_for(),
-            part: run.part(),
-            workflow: run.step().map(Into::into),
-            event: run.event().cloned(),
-            cancel_rx,
-            log: None,
-            released: Arc::default(),
-            steps: None,
-        };
+        let context = handler_context(claimed, cancel_rx);
         let released = context.released.clone();
         let release = |error: &JobError| match claimed.spec.delivery {
             Delivery::AtMostOnce => None,
             _ => released.get().cloned().map(Ended::from).or_else(|| Ended::delayed_by(error)),
         };
-        let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
-        let own_name = name.to_owned();
-        let payload = claimed.payload.clone();
-        // Call the handler inside the future: its synchronous part can panic or block too.
-        let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind().instrument(span);
-        let (result_tx, mut result_rx) = oneshot::channel();
-        let (abort_tx, abort_rx) = oneshot::channel::<()>();
-        let expiry = lease_expired(deadline.clone(), self.clock.clone());
-        self.threads.spawn(async move {
-            tokio::select! {
-                biased;
-                // Checked first, so that a handler that was stalled past its lease does not continue.
-                () = expiry => {
-                    sometimes!(HandlerAbandoned);
-                }
-                _ = abort_rx => {}
-                result = work => {
-                    let panicked = |panic: Box<dyn Any + Send>| {
-                        sometimes!(HandlerPanicked);
-                        Err(JobError::new(format!("handler {own_name} panicked: {}", panic_message(panic.as_ref()))))
-                    };
-                    drop(result_tx.send(result.unwrap_or_else(panicked)));
-                }
-            }
-        });
+        let (abort_tx, mut result_rx) = self.spawn_handler(claimed, name, handler, context, deadline.clone());
         let clock = &self.clock;
         let mut abort_tx = Some(abort_tx);
         let mut end_by = clock.instant() + claimed.spec.timeout.to_std();
@@ -402,6 +363,63 @@ impl Backends {
                 }
             }
         }
+    }
+
+    /// Starts a handler on its threads. Returns a sender whose drop aborts it, and the receiver of its result.
+    fn spawn_handler<F: Future<Output = Result<Option<Json>, JobError>> + Send>(
+        &self,
+        claimed: &LocalRun,
+        name: &str,
+        handler: impl FnOnce(HandlerContext, Option<Json>) -> F + Send + 'static,
+        context: HandlerContext,
+        deadline: watch::Receiver<AttemptDeadline>,
+    ) -> (oneshot::Sender<()>, oneshot::Receiver<F::Output>) {
+        let run = &claimed.run;
+        let span = tracing::info_span!("attempt", task = claimed.task, run = %run.id, attempt = run.attempt);
+        let own_name = name.to_owned();
+        let payload = claimed.payload.clone();
+        // Call the handler inside the future: its synchronous part can panic or block too.
+        let work = AssertUnwindSafe(async move { handler(context, payload).await }).catch_unwind().instrument(span);
+        let (result_tx, result_rx) = oneshot::channel();
+        let (abort_tx, abort_rx) = oneshot::channel::<()>();
+        let expiry = lease_expired(deadline, self.clock.clone());
+        self.threads.spawn(async move {
+            tokio::select! {
+                biased;
+                // Checked first, so that a handler that was stalled past its lease does not continue.
+                () = expiry => {
+                    sometimes!(HandlerAbandoned);
+                }
+                _ = abort_rx => {}
+                result = work => {
+                    let panicked = |panic: Box<dyn Any + Send>| {
+                        sometimes!(HandlerPanicked);
+                        Err(JobError::new(format!("handler {own_name} panicked: {}", panic_message(panic.as_ref()))))
+                    };
+                    drop(result_tx.send(result.unwrap_or_else(panicked)));
+                }
+            }
+        });
+        (abort_tx, result_rx)
+    }
+}
+
+fn handler_context(claimed: &LocalRun, cancel_rx: watch::Receiver<bool>) -> HandlerContext {
+    let run = &claimed.run;
+    HandlerContext {
+        run: run.id,
+        task: claimed.task.clone(),
+        attempt: run.attempt,
+        token: run.token,
+        occurrence: run.work_id(),
+        scheduled_at: run.scheduled_for(),
+        part: run.part(),
+        workflow: run.step().map(Into::into),
+        event: run.event().cloned(),
+        cancel_rx,
+        log: None,
+        released: Arc::default(),
+        steps: None,
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{AttemptResult, RunId, RunState, StepState, Timestamp};
+use campanile_model::{AttemptResult, Run, RunId, RunState, StepState, Timestamp};
 use campanile_raft::{EffectEvent, EffectStream, Replica};
 use campanile_seam::clock;
 use campanile_store::{Effect, RunChange, StoreResult, View};
@@ -114,52 +114,13 @@ fn export_spans(
     ];
     let step = run.step().map(|link| &link.step).or(run.details.called_by.as_ref().map(|link| &link.step));
     attributes.extend(step.map(|step| ("campanile.step", step.as_str().into())));
-    let child = |name: &str, span, (start, end)| Span {
-        context: SpanContext { span, ..context },
-        parent: Some(context.span),
-        link: None,
-        name: name.to_owned(),
-        kind: SpanKind::Internal,
-        start,
-        end,
-        attributes: attributes.clone(),
-        error: None,
-    };
-    let ended =
-        run.attempts.iter().position(|attempt| (attempt.number, attempt.ended_at) == (change.attempt, change.at));
-    if let Some(position) = ended.filter(|_| !run.is_parent()) {
-        let attempt = &run.attempts[position];
-        let before = run.attempts[..position].last();
-        let start = started.or(before.map(|before| before.ended_at)).unwrap_or(run.fired_at);
-        let mut span = child("attempt", tracer.attempt_span(&run, attempt.token), (start, attempt.ended_at));
-        span.attributes.push(("campanile.attempt", attempt.number.into()));
-        span.attributes.extend(attempt.status.map(|status| ("campanile.attempt.status", status.into())));
-        let has_failed = !matches!(attempt.result, AttemptResult::Succeeded | AttemptResult::Cancelled);
-        exporter.export(Span { kind: SpanKind::Client, error: has_failed.then(|| attempt.error.clone()), ..span });
-    }
-    // A durable function has released its run to wait. The spans of its worker are children of this one.
-    let released = run.work.as_ref().and_then(|work| work.released).filter(|_| run.details.journal.is_some());
-    if let Some((token, start)) = released.zip(started).filter(|_| ended.is_none()) {
-        exporter.export(Span {
-            kind: SpanKind::Client,
-            ..child("attempt", tracer.attempt_span(&run, token), (start, change.at))
-        });
-    }
+    let spans = RunSpans { tracer, exporter, run: &run, context, attributes };
+    spans.export_attempt(change, started);
     if change.state.is_finished() {
-        for row in view.chains().rows(&view.chains().journal(&run)?.unwrap_or_default(), 0) {
-            let row = row?;
-            // A call has the span of its own run.
-            if let Some(end) = row.finished_at.filter(|_| row.run == run.id && row.child.is_none() && !row.is_message())
-            {
-                let mut span =
-                    child(&format!("step {}", row.name), tracer.step_span(&run, row.position), (row.started_at, end));
-                span.attributes.push(("campanile.step", row.name.into()));
-                exporter.export(Span { error: (row.state == StepState::Failed).then_some(row.error), ..span });
-            }
-        }
+        spans.export_steps(view)?;
         let start = run.due_at.min(run.fired_at);
         if run.is_listed() {
-            exporter.export(child("fire", tracer.fire_span(&run), (start, run.fired_at)));
+            exporter.export(spans.child("fire", tracer.fire_span(&run), start, run.fired_at));
         }
         // The name of a span must not be an id.
         let name = match (step, run.part()) {
@@ -167,11 +128,78 @@ fn export_spans(
             (Some(step), None) => format!("step {step}"),
             (None, None) => format!("run {}", task.name),
         };
-        let mut span =
-            child(name.trim_end(), context.span, (if run.is_listed() { start } else { run.fired_at }, change.at));
+        let start = if run.is_listed() { start } else { run.fired_at };
+        let mut span = spans.child(name.trim_end(), context.span, start, change.at);
         span.attributes.push(("campanile.run.state", change.state.as_str().into()));
         let has_failed = !matches!(change.state, RunState::Succeeded | RunState::Cancelled);
         exporter.export(Span { parent, link, error: has_failed.then(|| error_of(&run).to_owned()), ..span });
     }
     Ok(())
+}
+
+/// Builds and exports the spans below that of a run.
+struct RunSpans<'a> {
+    tracer: &'a Tracer,
+    exporter: &'a dyn SpanExporter,
+    run: &'a Run,
+    context: SpanContext,
+    attributes: Vec<(&'static str, serde_json::Value)>,
+}
+
+impl RunSpans<'_> {
+    fn child(&self, name: &str, span: u64, start: Timestamp, end: Timestamp) -> Span {
+        Span {
+            context: SpanContext { span, ..self.context },
+            parent: Some(self.context.span),
+            link: None,
+            name: name.to_owned(),
+            kind: SpanKind::Internal,
+            start,
+            end,
+            attributes: self.attributes.clone(),
+            error: None,
+        }
+    }
+
+    /// Exports the attempt that this change has ended, if any.
+    fn export_attempt(&self, change: &RunChange, started: Option<Timestamp>) {
+        let Self { tracer, exporter, run, .. } = *self;
+        let ended =
+            run.attempts.iter().position(|attempt| (attempt.number, attempt.ended_at) == (change.attempt, change.at));
+        if let Some(position) = ended.filter(|_| !run.is_parent()) {
+            let attempt = &run.attempts[position];
+            let before = run.attempts[..position].last();
+            let start = started.or(before.map(|before| before.ended_at)).unwrap_or(run.fired_at);
+            let mut span = self.child("attempt", tracer.attempt_span(run, attempt.token), start, attempt.ended_at);
+            span.attributes.push(("campanile.attempt", attempt.number.into()));
+            span.attributes.extend(attempt.status.map(|status| ("campanile.attempt.status", status.into())));
+            let has_failed = !matches!(attempt.result, AttemptResult::Succeeded | AttemptResult::Cancelled);
+            exporter.export(Span { kind: SpanKind::Client, error: has_failed.then(|| attempt.error.clone()), ..span });
+        }
+        // A durable function has released its run to wait. The spans of its worker are children of this one.
+        let released = run.work.as_ref().and_then(|work| work.released).filter(|_| run.details.journal.is_some());
+        if let Some((token, start)) = released.zip(started).filter(|_| ended.is_none()) {
+            exporter.export(Span {
+                kind: SpanKind::Client,
+                ..self.child("attempt", tracer.attempt_span(run, token), start, change.at)
+            });
+        }
+    }
+
+    /// Exports the stored steps of a durable function.
+    fn export_steps(&self, view: &View) -> StoreResult<()> {
+        let Self { tracer, exporter, run, .. } = *self;
+        for row in view.chains().rows(&view.chains().journal(run)?.unwrap_or_default(), 0) {
+            let row = row?;
+            // A call has the span of its own run.
+            if let Some(end) = row.finished_at.filter(|_| row.run == run.id && row.child.is_none() && !row.is_message())
+            {
+                let mut span =
+                    self.child(&format!("step {}", row.name), tracer.step_span(run, row.position), row.started_at, end);
+                span.attributes.push(("campanile.step", row.name.into()));
+                exporter.export(Span { error: (row.state == StepState::Failed).then_some(row.error), ..span });
+            }
+        }
+        Ok(())
+    }
 }

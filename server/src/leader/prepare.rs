@@ -70,23 +70,12 @@ impl Preparer {
         let restored_until = restored.map_or(Timestamp::MIN, |restored| restored.since.min(time));
         resolve_task_keys(put, level)?;
         let Some(current) = current else {
-            redact::restore(&mut put.spec, None)?;
-            // Seal again under the active key: the receiving node may not know that key yet.
-            self.vault.renew(&mut put.spec, level);
-            let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
-            let anchors = Anchors::new(time, spread);
-            let is_finished = put.begins == TaskStatus::Finished;
-            let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
-            let next = plan.first(restored_until).filter(|_| !is_finished);
-            let offsets = zone_data::offsets(&plan, next);
-            put.prepared = Some(PreparedPut { since: time, next, spread, offsets, ..prepared_from(&plan) });
-            return Ok(());
+            return self.prepare_creation(proposal, put, restored_until);
         };
         if put.mode == PutMode::Create {
             // The name is taken. `apply` rejects the command, so nothing needs settling.
             return Ok(());
         }
-        let expected = Some((current.id, current.version));
         let compiled = self.plans.get_or_empty(proposal.view, &current).map_err(plan_error)?;
         let row = reload_if_has_secrets(proposal.view, &current, &compiled.spec)?;
         let stored = row.as_ref().unwrap_or(&compiled.spec);
@@ -99,19 +88,56 @@ impl Preparer {
         let is_same = put.spec == *stored || self.is_equivalent(&put.spec, stored, level);
         set_trace(&mut put.spec, trace);
         if is_same {
+            let expected = Some((current.id, current.version));
             let TaskState { since, next, period, spread, .. } = current;
             put.prepared =
                 Some(PreparedPut { expected, unchanged: true, since, next, period, spread, ..PreparedPut::default() });
             return Ok(());
         }
+        self.prepare_update(proposal, put, &current, &compiled)
+    }
+
+    /// Finds the first occurrence of a new task after `restored_until`.
+    fn prepare_creation(
+        &self,
+        proposal: &Preparation<'_>,
+        put: &mut PutTask,
+        restored_until: Timestamp,
+    ) -> Result<(), Rejection> {
+        let time = proposal.time;
+        let level = proposal.view.level();
+        redact::restore(&mut put.spec, None)?;
+        // Seal again under the active key: the receiving node may not know that key yet.
+        self.vault.renew(&mut put.spec, level);
+        let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
+        let anchors = Anchors::new(time, spread);
+        let is_finished = put.begins == TaskStatus::Finished;
+        let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;
+        let next = plan.first(restored_until).filter(|_| !is_finished);
+        let offsets = zone_data::offsets(&plan, next);
+        put.prepared = Some(PreparedPut { since: time, next, spread, offsets, ..prepared_from(&plan) });
+        Ok(())
+    }
+
+    /// Settles the overdue occurrences of a changed task's old definition, and finds the first of its new one.
+    fn prepare_update(
+        &self,
+        proposal: &mut Preparation<'_>,
+        put: &mut PutTask,
+        current: &TaskState,
+        compiled: &CompiledTask,
+    ) -> Result<(), Rejection> {
+        let time = proposal.time;
+        let level = proposal.view.level();
+        let expected = Some((current.id, current.version));
         // In the gap of a restore, overdue occurrences wait for the resume if the times stay. Otherwise `apply` records
         // them together with the update, which it may still reject.
-        let is_waiting = proposal.waits_for_resume(&current);
+        let is_waiting = proposal.waits_for_resume(current);
         let keeps_times = compiled.spec.has_same_times(&put.spec) && put.spec.remaining != Some(0);
         let keeps_overdue = is_waiting && keeps_times;
-        let dropped = (is_waiting && !keeps_times).then(|| count_overdue(&current, &compiled.plan, time)).flatten();
+        let dropped = (is_waiting && !keeps_times).then(|| count_overdue(current, &compiled.plan, time)).flatten();
         if !is_waiting {
-            proposal.settle(&compiled, &current)?;
+            proposal.settle(compiled, current)?;
         }
         // `apply` records a held occurrence as paused if the update does not keep it.
         let skipped = current.overdue_held(level, time).filter(|_| !keeps_times);
@@ -119,18 +145,18 @@ impl Preparer {
             .map(|occurrence| occurrence.scheduled_at)
             .or(dropped.map(|(last, _)| last))
             .unwrap_or(current.decided_until)
-            .max(decided_until(&current, &proposal.settled));
+            .max(decided_until(current, &proposal.settled));
         // With new zone data, the last occurrence may come again before the next one.
-        let kept = zone_data::kept_by_update(&current, &compiled.plan, &proposal.settled).filter(|_| keeps_times);
-        let moved = zone_data::moved(&current, &compiled.plan, proposal.view.restored());
+        let kept = zone_data::kept_by_update(current, &compiled.plan, &proposal.settled).filter(|_| keeps_times);
+        let moved = zone_data::moved(current, &compiled.plan, proposal.view.restored());
         let moved = moved.filter(|_| keeps_times && kept.is_none());
         let decided_until =
             moved.map_or(decided_until, |next| decided_until.max(next.scheduled_at.saturating_sub(Millis(1))));
-        let is_used_up = uses_up_fires(&current, &proposal.settled);
-        let jittered = pending_occurrence(&current, &compiled, &put.spec, decided_until)
+        let is_used_up = uses_up_fires(current, &proposal.settled);
+        let jittered = pending_occurrence(current, compiled, &put.spec, decided_until)
             .filter(|jittered| *jittered <= time && !is_used_up);
-        let delay_start = delay_anchor(&current, &compiled, &put.spec, decided_until).filter(|_| !is_used_up);
-        let TaskState { created_at, spread, .. } = current;
+        let delay_start = delay_anchor(current, compiled, &put.spec, decided_until).filter(|_| !is_used_up);
+        let TaskState { created_at, spread, .. } = *current;
         let since = delay_start.or_else(|| jittered.map(|jittered| jittered.saturating_sub(Millis(1)))).unwrap_or(time);
         let at_update = Anchors { created_at, version_at: time, since, spread };
         let since = zone_change::since(&compiled.spec, &put.spec, at_update, decided_until).unwrap_or(since);
@@ -143,10 +169,10 @@ impl Preparer {
         // Unchanged schedules are allowed to have no occurrences left.
         let same_schedules = put.spec.schedules == compiled.spec.schedules;
         let plan = self.plan_of(proposal.view, put, anchors, !same_schedules)?;
-        let covered = covered_after_update(&current, &proposal.settled, &compiled.spec, &put.spec);
+        let covered = covered_after_update(current, &proposal.settled, &compiled.spec, &put.spec);
         let plan = plan.with_covered(&covered);
         let is_counted_out = current.remaining == Some(0) && compiled.spec.has_same_fires(&put.spec);
-        let is_finished = is_counted_out || stays_finished(&current, &compiled.spec, &put.spec, &proposal.settled);
+        let is_finished = is_counted_out || stays_finished(current, &compiled.spec, &put.spec, &proposal.settled);
         let next = kept.as_ref().map(|(next, _)| *next).or_else(|| plan.first(decided_until)).filter(|_| !is_finished);
         let offsets = kept.map_or_else(|| zone_data::offsets(&plan, next), |(_, offsets)| offsets);
         put.prepared =

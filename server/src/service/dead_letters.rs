@@ -80,30 +80,7 @@ impl Service {
     ) -> ServiceResult<DeadAnswer> {
         let operation = if replay { &op::REPLAY_DEAD } else { &op::PURGE_DEAD };
         self.authorize(operation, by, Some(&namespace)).await?;
-        if !(1..=limits::PAGE_ITEMS as u32).contains(&request.max) {
-            let message = format!("{} is not between 1 and {}", request.max, limits::PAGE_ITEMS);
-            return Err(ServiceError::field(Code::LimitExceeded, "max", message));
-        }
-        let count = request.runs.as_ref().map_or(0, Vec::len);
-        check_count("runs", count, limits::PAGE_ITEMS)?;
-        check_json_bytes("payload", request.payload.as_ref(), self.level().payload_bytes())?;
-        if request.payload.is_some() && !replay {
-            return Err(ServiceError::field(Code::InvalidField, "payload", "a payload is only allowed with a replay"));
-        }
-        if request.task.is_some() && request.runs.is_some() {
-            return Err(ServiceError::field(Code::InvalidField, "runs", "give either runs or task, not both"));
-        }
-        if idempotency.is_some() && request.runs.is_none() {
-            let message =
-                "an Idempotency-Key requires `runs`: without it, a repeated request would select different runs";
-            return Err(ServiceError::field(Code::InvalidField, "Idempotency-Key", message));
-        }
-        let max = request.payload.as_ref().map_or(usize::MAX, |payload| MAX_BATCH_BYTES / payload.len().max(1));
-        if count > max {
-            let message = format!("at most {max} runs can be started with this payload at one time");
-            return Err(ServiceError::field(Code::LimitExceeded, "runs", message));
-        }
-
+        let max = self.check_dead_request(&request, idempotency.is_some(), replay)?;
         if let Some(named) = request.runs.clone() {
             self.barrier(Consistency::Linearizable).await?;
             let payload = request.payload.clone();
@@ -161,6 +138,34 @@ impl Service {
             response.more = rest.map_or(true, |(found, next)| !found.is_empty() || next.is_some());
         }
         Ok(response)
+    }
+
+    /// Validates a replay or a purge. Returns how many runs can be started with its payload at one time.
+    fn check_dead_request(&self, request: &DeadRequest, has_key: bool, replay: bool) -> ServiceResult<usize> {
+        if !(1..=limits::PAGE_ITEMS as u32).contains(&request.max) {
+            let message = format!("{} is not between 1 and {}", request.max, limits::PAGE_ITEMS);
+            return Err(ServiceError::field(Code::LimitExceeded, "max", message));
+        }
+        let count = request.runs.as_ref().map_or(0, Vec::len);
+        check_count("runs", count, limits::PAGE_ITEMS)?;
+        check_json_bytes("payload", request.payload.as_ref(), self.level().payload_bytes())?;
+        if request.payload.is_some() && !replay {
+            return Err(ServiceError::field(Code::InvalidField, "payload", "a payload is only allowed with a replay"));
+        }
+        if request.task.is_some() && request.runs.is_some() {
+            return Err(ServiceError::field(Code::InvalidField, "runs", "give either runs or task, not both"));
+        }
+        if has_key && request.runs.is_none() {
+            let message =
+                "an Idempotency-Key requires `runs`: without it, a repeated request would select different runs";
+            return Err(ServiceError::field(Code::InvalidField, "Idempotency-Key", message));
+        }
+        let max = request.payload.as_ref().map_or(usize::MAX, |payload| MAX_BATCH_BYTES / payload.len().max(1));
+        if count > max {
+            let message = format!("at most {max} runs can be started with this payload at one time");
+            return Err(ServiceError::field(Code::LimitExceeded, "runs", message));
+        }
+        Ok(max)
     }
 
     /// Replays or purges one page of dead letters, and records the outcome in each item.

@@ -29,6 +29,9 @@ const MAX_LISTED: usize = 3;
 /// outcome.
 const SUCCESSOR_REJECTED: &str = "a limit on live runs was reached, or its `dedup` key was taken";
 
+/// The kind of reason, its description, and when it may change.
+type Reason = (Why, String, Option<Timestamp>);
+
 impl Service {
     /// Explains what a run is waiting for, or how it ended.
     pub async fn explain_run(
@@ -111,7 +114,7 @@ impl Service {
         }
     }
 
-    fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<(Why, String, Option<Timestamp>)> {
+    fn reason(view: &View, run: &Run, now: Timestamp) -> ServiceResult<Reason> {
         Ok(match run.state {
             state if view.is_held() && !state.is_finished() && run.due_at <= now => {
                 (Why::InLine, "the cluster is held after a restore, until `campanile cluster resume`".into(), None)
@@ -189,82 +192,81 @@ impl Service {
             RunState::Pending => {
                 let work = run.work.as_ref().filter(|work| matches!(work.stage, QueueStage::Waiting { .. }));
                 let Some(work) = work else {
-                    // A task whose runs wait for each other keeps a list of its live runs.
-                    let task = view.task(run.task)?;
-                    let is_paused = task.as_ref().is_some_and(|task| task.status == TaskStatus::Paused);
-                    if is_paused && run.origin == Origin::Schedule {
-                        return Ok((Why::InLine, "its task is paused, so it waits for the resume".into(), None));
-                    }
-                    let live = task.map(|task| task.live).unwrap_or_default();
-                    let before = list_runs(live.into_iter().take_while(|other| *other != run.id));
-                    return Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None));
+                    return explain_earlier_run(view, run);
                 };
-                let namespace = &work.route.namespace;
-                let name = &work.route.queue;
-                let Some(queue) = view.queue(namespace, name)? else {
-                    return Ok((Why::InLine, format!("it is waiting in queue {name:?}"), None));
-                };
-                let full = queue.settings.concurrency.filter(|max| queue.leased >= u64::from(*max));
-                let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
-                let workers = &all_workers(view, namespace)?;
-                if queue.settings.paused {
-                    (Why::QueuePaused, format!("queue {name:?} is paused"), None)
-                } else if let Some(max) = full {
-                    let is_same = |route: &QueueBinding| (&route.namespace, &route.queue) == (namespace, name);
-                    let of_queue = |run: &Run| run.work.as_ref().is_some_and(|work| is_same(&work.route));
-                    let started = RunScope::of_queue(namespace, name, &[RunKind::Started]);
-                    let holders =
-                        list_matching_runs(view, started, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
-                    let detail = format!(
-                        "workers hold {} runs of queue {name:?}{holders}, and the limit is {max}",
-                        queue.leased
-                    );
-                    (Why::ConcurrencyReached, detail, None)
-                } else if let Some(rate) = queue.settings.rate.filter(|_| opens_at.is_some()) {
-                    (Why::RateReached, format!("queue {name:?} is limited to {rate}"), opens_at)
-                } else if let Some(worker) = &work.route.worker {
-                    let row = view.worker(&WorkerName { namespace: namespace.clone(), name: worker.clone() })?;
-                    let busy = row.as_ref().and_then(|row| row.about.busy());
-                    let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
-                    (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
-                } else if let Some(refusals) = run.details.refusals.as_ref().filter(|it| !it.workers.is_empty()) {
-                    let workers = super::words::pluralize(refusals.workers.len(), "worker");
-                    let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
-                    let what = if run.details.journal.is_some() { "continue it" } else { "read its payload" };
-                    (Why::InLine, format!("{workers} cannot {what}, so it waits for another"), Some(until))
-                } else if let Some(detail) = describe_unrunnable(workers, name, &work.route.labels, now) {
-                    (Why::InLine, detail, None)
-                } else if let Some(missing) = describe_no_workers(workers, name, &work.route.labels, now) {
-                    (Why::NoWorkers, missing, None)
-                } else if let Some(full) = all_full(view, workers, name, &work.route.labels, now)? {
-                    (Why::InLine, full.description, None)
-                } else if work.route.labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
-                    (Why::InLine, "some workers have no handler for it, so it waits for one of the others".into(), None)
-                } else {
-                    (
-                        Why::InLine,
-                        format!("{} runs are waiting in queue {name:?}, including this one", queue.waiting),
-                        None,
-                    )
-                }
+                explain_queue_wait(view, run, &work.route, now)?
             }
-            _ => {
-                let reason = run.no_attempt_reason().map_or_else(|| last_error(run), |reason| format!(": {reason}"));
-                let state = run.state.as_str();
-                let replacement = list_runs(run.replaced_by());
-                // A run that has not succeeded has this in its error.
-                let steps = if run.state == RunState::Succeeded { view.workflow_run(run.id)? } else { None };
-                let undo =
-                    steps.filter(|steps| steps.failed_undos > 0).map(|steps| format!(", but {}", steps.undo_error));
-                let reason = undo.unwrap_or(reason);
-                (
-                    Why::Finished,
-                    format!("it has ended ({state}){reason}{replacement}{}", skipped_successors(view, run)?),
-                    None,
-                )
-            }
+            _ => explain_end(view, run)?,
         })
     }
+}
+
+/// Explains a pending run that is in no queue, and that no limit holds back.
+fn explain_earlier_run(view: &View, run: &Run) -> ServiceResult<Reason> {
+    // A task whose runs wait for each other keeps a list of its live runs.
+    let task = view.task(run.task)?;
+    let is_paused = task.as_ref().is_some_and(|task| task.status == TaskStatus::Paused);
+    if is_paused && run.origin == Origin::Schedule {
+        return Ok((Why::InLine, "its task is paused, so it waits for the resume".into(), None));
+    }
+    let live = task.map(|task| task.live).unwrap_or_default();
+    let before = list_runs(live.into_iter().take_while(|other| *other != run.id));
+    Ok((Why::EarlierRun, format!("an earlier run of its task is live{before}"), None))
+}
+
+/// Explains why no worker has claimed a run that waits in its queue.
+fn explain_queue_wait(view: &View, run: &Run, route: &QueueBinding, now: Timestamp) -> ServiceResult<Reason> {
+    let namespace = &route.namespace;
+    let name = &route.queue;
+    let Some(queue) = view.queue(namespace, name)? else {
+        return Ok((Why::InLine, format!("it is waiting in queue {name:?}"), None));
+    };
+    let full = queue.settings.concurrency.filter(|max| queue.leased >= u64::from(*max));
+    let opens_at = queue.opens_in(now).map(|wait| now.saturating_add(wait));
+    let workers = &all_workers(view, namespace)?;
+    Ok(if queue.settings.paused {
+        (Why::QueuePaused, format!("queue {name:?} is paused"), None)
+    } else if let Some(max) = full {
+        let is_same = |other: &QueueBinding| (&other.namespace, &other.queue) == (namespace, name);
+        let of_queue = |run: &Run| run.work.as_ref().is_some_and(|work| is_same(&work.route));
+        let started = RunScope::of_queue(namespace, name, &[RunKind::Started]);
+        let holders = list_matching_runs(view, started, queue.leased, |run| run.lease().is_some() && of_queue(run))?;
+        let detail = format!("workers hold {} runs of queue {name:?}{holders}, and the limit is {max}", queue.leased);
+        (Why::ConcurrencyReached, detail, None)
+    } else if let Some(rate) = queue.settings.rate.filter(|_| opens_at.is_some()) {
+        (Why::RateReached, format!("queue {name:?} is limited to {rate}"), opens_at)
+    } else if let Some(worker) = &route.worker {
+        let row = view.worker(&WorkerName { namespace: namespace.clone(), name: worker.clone() })?;
+        let busy = row.as_ref().and_then(|row| row.about.busy());
+        let busy = busy.map(|reason| format!(", and it has no room ({reason})")).unwrap_or_default();
+        (Why::InLine, format!("only worker {worker:?} can claim it{busy}"), None)
+    } else if let Some(refusals) = run.details.refusals.as_ref().filter(|it| !it.workers.is_empty()) {
+        let workers = super::words::pluralize(refusals.workers.len(), "worker");
+        let until = refusals.since.saturating_add(limits::UNREADABLE_WAIT);
+        let what = if run.details.journal.is_some() { "continue it" } else { "read its payload" };
+        (Why::InLine, format!("{workers} cannot {what}, so it waits for another"), Some(until))
+    } else if let Some(detail) = describe_unrunnable(workers, name, &route.labels, now) {
+        (Why::InLine, detail, None)
+    } else if let Some(missing) = describe_no_workers(workers, name, &route.labels, now) {
+        (Why::NoWorkers, missing, None)
+    } else if let Some(full) = all_full(view, workers, name, &route.labels, now)? {
+        (Why::InLine, full.description, None)
+    } else if route.labels.contains_key(EXCLUDED_HANDLERS_LABEL) {
+        (Why::InLine, "some workers have no handler for it, so it waits for one of the others".into(), None)
+    } else {
+        (Why::InLine, format!("{} runs are waiting in queue {name:?}, including this one", queue.waiting), None)
+    })
+}
+
+fn explain_end(view: &View, run: &Run) -> ServiceResult<Reason> {
+    let reason = run.no_attempt_reason().map_or_else(|| last_error(run), |reason| format!(": {reason}"));
+    let state = run.state.as_str();
+    let replacement = list_runs(run.replaced_by());
+    // A run that has not succeeded has this in its error.
+    let steps = if run.state == RunState::Succeeded { view.workflow_run(run.id)? } else { None };
+    let undo = steps.filter(|steps| steps.failed_undos > 0).map(|steps| format!(", but {}", steps.undo_error));
+    let reason = undo.unwrap_or(reason);
+    Ok((Why::Finished, format!("it has ended ({state}){reason}{replacement}{}", skipped_successors(view, run)?), None))
 }
 
 /// Appends the explanation to the error, unless the run has moved on since: the two would then contradict each other.

@@ -86,35 +86,7 @@ impl Service {
             }
             responses.push(self.cached_heartbeat(&namespace, &request.worker, run, at)?);
         }
-        let mut unanswered: Vec<usize> = (0..responses.len()).filter(|index| responses[*index].is_none()).collect();
-        let status_of = |index: &usize| {
-            let BeatRun { run, token, .. } = &request.runs[*index];
-            self.attempt_status(&namespace, &request.worker, *run, *token)
-        };
-        // With no runs in the request, nothing else would reveal a missing namespace.
-        let lacks_namespace = request.runs.is_empty() && check_namespace(&self.view(), &namespace).is_err();
-        // Write nothing for runs that the worker does not hold: a request can name thousands.
-        if lacks_namespace
-            || unanswered
-                .iter()
-                .map(status_of)
-                .collect::<ServiceResult<Vec<_>>>()?
-                .iter()
-                .any(|status| *status != AttemptStatus::MaybeHeld)
-        {
-            // This node may be behind.
-            self.barrier(Consistency::Linearizable).await?;
-            check_namespace(&self.view(), &namespace)?;
-            for index in &unanswered {
-                let reply = match status_of(index)? {
-                    AttemptStatus::NotHeld => HeartbeatReply::Lost,
-                    AttemptStatus::Ended(state) => HeartbeatReply::Ended(state),
-                    AttemptStatus::MaybeHeld => continue,
-                };
-                responses[*index] = Some(heartbeat_item(request.runs[*index].run, reply));
-            }
-            unanswered.retain(|index| responses[*index].is_none());
-        }
+        let unanswered = self.answer_lost_leases(&namespace, &request, &mut responses).await?;
         if !unanswered.is_empty() {
             let line = |index: &usize| {
                 let BeatRun { run, token, progress, progress_data, checkpoint } = request.runs[*index].clone();
@@ -141,6 +113,45 @@ impl Service {
                 response.map(|response| response.with_error(error.0.code, format!("ignored: {}", error.detail())));
         }
         Ok(Beaten { runs: responses.into_iter().flatten().collect() })
+    }
+
+    /// Answers for the runs that the worker does not hold. Returns the indexes of the responses that are still missing.
+    async fn answer_lost_leases(
+        &self,
+        namespace: &str,
+        request: &BeatRequest,
+        responses: &mut [Option<BeatenRun>],
+    ) -> ServiceResult<Vec<usize>> {
+        let mut unanswered: Vec<usize> = (0..responses.len()).filter(|index| responses[*index].is_none()).collect();
+        let status_of = |index: &usize| {
+            let BeatRun { run, token, .. } = &request.runs[*index];
+            self.attempt_status(namespace, &request.worker, *run, *token)
+        };
+        // With no runs in the request, nothing else would reveal a missing namespace.
+        let lacks_namespace = request.runs.is_empty() && check_namespace(&self.view(), namespace).is_err();
+        // Write nothing for runs that the worker does not hold: a request can name thousands.
+        if lacks_namespace
+            || unanswered
+                .iter()
+                .map(status_of)
+                .collect::<ServiceResult<Vec<_>>>()?
+                .iter()
+                .any(|status| *status != AttemptStatus::MaybeHeld)
+        {
+            // This node may be behind.
+            self.barrier(Consistency::Linearizable).await?;
+            check_namespace(&self.view(), namespace)?;
+            for index in &unanswered {
+                let reply = match status_of(index)? {
+                    AttemptStatus::NotHeld => HeartbeatReply::Lost,
+                    AttemptStatus::Ended(state) => HeartbeatReply::Ended(state),
+                    AttemptStatus::MaybeHeld => continue,
+                };
+                responses[*index] = Some(heartbeat_item(request.runs[*index].run, reply));
+            }
+            unanswered.retain(|index| responses[*index].is_none());
+        }
+        Ok(unanswered)
     }
 
     /// Returns the error for a run whose queue the caller may not work on.
