@@ -9,6 +9,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import reference
+
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 SETTINGS = ROOT / "scripts/book"
@@ -73,24 +75,10 @@ def for_site(page: Path) -> str:
     return CODE_OR_LINK.sub(replace, page.read_text())
 
 
-def command_help(binary: Path, command: list[str]) -> Iterator[str]:
-    """Yields a section with the help of a command, and one for each command below it."""
-    # The help shows the values of environment variables, so it gets none.
-    arguments = ["campanile", "help", *command]
-    text = subprocess.check_output(arguments, executable=binary, env={}, text=True)
-    if command:
-        own = re.sub(r"^Global options:\n(?: .*\n)*\n?", "", text, flags=re.MULTILINE).rstrip()
-        yield f"\n{'#' * (len(command) + 1)} `campanile {' '.join(command)}`\n\n```text\n{own}\n```\n"
-    listing = text.partition("\nCommands:\n")[2].partition("\n\n")[0] if command else text
-    for name in re.findall(r"^  ([a-z][a-z-]*)  ", listing, re.MULTILINE):
-        if name != "help":
-            yield from command_help(binary, [*command, name])
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("outdir", type=Path, help="the site replaces the folder `manual` in this directory")
-    parser.add_argument("binary", type=Path, help="the program whose help is added to the command line's page")
+    parser.add_argument("binary", type=Path, help="the program whose help and OpenAPI document the site gets")
     options = parser.parse_args()
     site = options.outdir.resolve() / "manual"
     if not shutil.which("mdbook"):
@@ -100,8 +88,9 @@ def main() -> None:
         source = shutil.copytree(DOCS, Path(book, "src"))
         for page in DOCS.rglob("*.md"):
             (source / page.relative_to(DOCS)).write_text(for_site(page))
-        with (source / "reference/cli.md").open("a") as commands:
-            commands.writelines(command_help(options.binary.resolve(), []))
+        for name, lines in reference.generated(options.binary.resolve()).items():
+            with (source / "reference" / name).open("a") as file:
+                file.writelines(f"{line}\n" for line in lines)
         (source / "SUMMARY.md").write_text("\n".join(summary()) + "\n")
         if subprocess.run(["mdbook", "build", book, "--dest-dir", site], check=False).returncode != 0:
             sys.exit("manual: mdbook failed")

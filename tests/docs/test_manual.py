@@ -97,6 +97,30 @@ def test_the_site_has_the_help_of_each_command(site: Path) -> None:
     assert page.count("Global options:") == 1
 
 
+def rows(page: Path) -> list[list[str]]:
+    """Returns the text of each cell in each row of a page's tables."""
+    found = (re.findall(r"<td.*?>(.*?)</td>", row) for row in page.read_text().split("<tr>"))
+    return [[re.sub(r"<.*?>", "", cell) for cell in row] for row in found if row]
+
+
+def test_the_site_has_every_limit(site: Path) -> None:
+    limits = {name: cells for name, *cells in rows(site / "reference/limits.html")}
+    declared = re.findall(r"pub const (\w+)", (ROOT / "crates/model/src/base/limits.rs").read_text())
+    assert [name for name in declared if name not in limits] == []
+    assert limits["PAYLOAD_BYTES"] == ["512 KiB", "A payload, as compact JSON", "limit_exceeded"]
+    assert limits["PAUSES_KEPT"] == ["20", "Pauses kept per task", "The oldest are dropped"]
+    assert [limits[name][0] for name in ("EVERY_MIN", "LEASE_MAX", "BATCH_LINE_BYTES")] == ["100ms", "1h", "1 MiB"]
+
+
+def test_the_site_has_the_routes_with_their_types_and_permissions(site: Path, pages: dict[Path, Page]) -> None:
+    routes = pages[site / "reference/http-api/routes.html"]
+    assert "post-v1namespacesnsclaims" in routes.ids and "types.html#claimrequest" in routes.links
+    assert ["worker (required)", "string"] in [row[:2] for row in rows(site / "reference/http-api/types.html")]
+    access = rows(site / "reference/access.html")
+    assert ["POST /v1/namespaces/{ns}/claims", "work", "worker, admin"] in access
+    assert ["queue set", "read, operate", "operator, admin"] in access
+
+
 def test_links_that_leave_the_manual_become_paths(site: Path) -> None:
     assert "changelog (<code>CHANGELOG.md</code>)" in (site / "index.html").read_text()
 

@@ -10,9 +10,14 @@ NAMESPACE = "/v1/namespaces/{ns}"
 
 def allowed_roles():
     """Returns all built-in roles, and for each HTTP route those that may call it."""
-    table = (ROOT / "docs/reference/access.md").read_text().split("<!-- routes -->\n")[1].split("\n<!--")[0]
-    head, _, *rows = ([cell.strip(" `") for cell in line.split("|")[1:-1]] for line in table.splitlines())
-    return head[2:], {row[0]: {role for role, cell in zip(head[2:], row[2:], strict=True) if cell} for row in rows}
+    table = (ROOT / "docs/reference/access.md").read_text().split("| Built-in role |")[1].split("\n\n")[0]
+    roles = dict(re.findall(r"^\| `(\w+)` \| (.*) \|$", table, re.MULTILINE))
+    required = dict(line.split(": ") for line in (ROOT / "server/permissions.txt").read_text().splitlines())
+
+    def allows(role, permission):
+        return permission in ("nothing", "token") or roles[role] == "All" or f"`{permission}`" in roles[role]
+
+    return list(roles), {route: {role for role in roles if allows(role, it)} for route, it in required.items()}
 
 
 def routes():

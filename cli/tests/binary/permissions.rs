@@ -1,10 +1,9 @@
 //! Finds by experiment which permissions each command needs. A caller without permissions runs the command, is granted
-//! the permission that the error names, and retries until none is missing. The result must match the table in the
-//! access reference; `UPDATE_DOCS=1` rewrites that table.
+//! the permission that the error names, and retries until none is missing. The result must match
+//! `cli/permissions.txt`, from which the manual takes its table. `UPDATE_DOCS=1` writes that file again.
 #![cfg(target_os = "linux")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use std::time::Duration;
 use campanile_bench::cluster::{ClusterOptions, ProcessCluster};
 use campanile_client::Client;
 use campanile_model::api::{CreateToken, RoleBody};
-use campanile_model::{Grant, ROLES, Right, built_in_role};
+use campanile_model::{Grant, Right};
 
 const CAMPANILE: &str = env!("CARGO_BIN_EXE_campanile");
 const ROLE: &str = "tries";
@@ -230,22 +229,14 @@ async fn discover_permissions(
     required
 }
 
-fn table(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
-    let mut table = String::from("| Command | Requires |");
-    ROLES.iter().for_each(|(role, _)| write!(table, " {role} |").unwrap());
-    table += "\n|---|---|";
-    ROLES.iter().for_each(|_| table += ":-:|");
+fn listing(required: &BTreeMap<&str, BTreeSet<Right>>) -> String {
+    let mut listing = String::new();
     for (command, _) in COMMANDS {
-        let needed = &required[command];
-        let names: Vec<String> = needed.iter().map(|right| format!("`{right}`")).collect();
-        let names = if names.is_empty() { "a token".to_owned() } else { names.join(", ") };
-        write!(table, "\n| `{command}` | {names} |").unwrap();
-        for (role, _) in ROLES {
-            let rights = built_in_role(role).unwrap();
-            table += if needed.iter().all(|right| rights.contains(right)) { " ✓ |" } else { " |" };
-        }
+        let names: Vec<&str> = required[command].iter().map(|right| right.as_str()).collect();
+        let names = if names.is_empty() { "token".to_owned() } else { names.join(", ") };
+        listing += &format!("{command}: {names}\n");
     }
-    table
+    listing
 }
 
 /// Returns the commands at or below `path` that have no subcommands, as the help lists them.
@@ -291,16 +282,10 @@ async fn reference_lists_the_permissions_of_each_command() {
     let required = discover_permissions(&admin, &url, ca, &token).await;
     cluster.shutdown(Duration::from_secs(30)).await.unwrap();
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
-    let page = std::fs::read_to_string(path).unwrap();
-    let begin = "<!-- commands -->\n";
-    let end = "\n<!-- end of commands -->";
-    let (before, rest) = page.split_once(begin).expect("the page has the table's start marker");
-    let (_, after) = rest.split_once(end).expect("the page has the table's end marker");
-    let expected = format!("{before}{begin}{}{end}{after}", table(&required));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/permissions.txt");
+    let expected = listing(&required);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, &expected).unwrap();
-    } else {
-        assert_eq!(page, expected, "the page is out of date: run with UPDATE_DOCS=1");
     }
+    assert_eq!(std::fs::read_to_string(path).unwrap(), expected, "run with UPDATE_DOCS=1 to write {path}");
 }

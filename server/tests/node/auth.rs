@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use campanile_model::{Grant, Level, NodeId, RunId};
+use campanile_model::{Grant, Level, NodeId, ROLES, RunId};
 use campanile_raft::{ReplicaConfig, RunQuery};
 use campanile_seam::Clock;
 use campanile_seam::tls::{Tls, TlsFiles};
@@ -71,22 +71,19 @@ async fn create_token(api: SocketAddr, admin: &str, name: &str, grants: Value) -
 /// A method, a path, and whether each role is allowed to call it.
 type Row = (String, String, Vec<bool>);
 
-/// Parses the roles and routes from the route table in the access reference.
+/// Returns the built-in roles, and the routes of `permissions.txt`, from which the manual takes its table.
 fn permission_matrix() -> (Vec<String>, Vec<Row>) {
-    // Read the page at run time, because another test generates the table.
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/access.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let table = page.split("<!-- routes -->").nth(1).unwrap();
-    let cells = |line: &str| line.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
-    let mut lines = table.lines().filter(|line| line.starts_with('|'));
-    let roles = cells(lines.next().unwrap())[3..].iter().filter(|role| !role.is_empty()).cloned().collect::<Vec<_>>();
-    let row = |line: &str| {
-        let cells = cells(line);
-        let (method, path) = cells[1].trim_matches('`').split_once(' ').unwrap();
-        (method.to_owned(), path.to_owned(), cells[3..3 + roles.len()].iter().map(|cell| !cell.is_empty()).collect())
-    };
-    let rows = lines.skip(1).map(row).collect();
-    (roles, rows)
+    // Read the file at run time, because another test generates it.
+    let listing = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/permissions.txt")).unwrap();
+    let mut rows = Vec::new();
+    for line in listing.lines() {
+        let (route, requires) = line.split_once(": ").unwrap();
+        let (method, path) = route.split_once(' ').unwrap();
+        let is_open = matches!(requires, "nothing" | "token");
+        let allowed = ROLES.map(|(_, rights)| is_open || rights.iter().any(|right| right.as_str() == requires));
+        rows.push((method.to_owned(), path.to_owned(), allowed.to_vec()));
+    }
+    (ROLES.map(|(role, _)| role.to_owned()).to_vec(), rows)
 }
 
 #[tokio::test(flavor = "multi_thread")]

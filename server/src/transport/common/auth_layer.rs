@@ -275,9 +275,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Principal {
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Write;
-
-    use campanile_model::{ROLES, built_in_role};
     use http::HeaderValue;
 
     use super::*;
@@ -315,29 +312,24 @@ mod tests {
         assert_eq!(listed, documented);
     }
 
-    /// Checks the route table in the access reference. `UPDATE_DOCS=1` regenerates it.
+    /// The manual, and the tests of real nodes, read `permissions.txt`. `UPDATE_DOCS=1` writes it again.
     #[test]
-    fn the_access_reference_matches_the_route_table() {
-        let mut table = String::from("| Route | Requires |");
-        ROLES.iter().for_each(|(role, _)| write!(table, " {role} |").unwrap());
-        table += "\n|---|---|";
-        ROLES.iter().for_each(|_| table += ":-:|");
-        for (Operation { method, requirement, .. }, path) in
-            op::ALL.iter().flat_map(|operation| operation.routes().map(move |route| (operation, route)))
-        {
-            let label = match requirement {
-                Public => "nothing".to_owned(),
-                Requirement::Authenticated => "a token".to_owned(),
-                Requirement::Permission(right) => format!("`{right}`"),
+    fn the_recorded_permissions_match_the_route_table() {
+        let mut expected = String::new();
+        for operation in op::ALL {
+            let requires = match operation.requirement {
+                Public => "nothing",
+                Requirement::Authenticated => "token",
+                Requirement::Permission(right) => right.as_str(),
             };
-            write!(table, "\n| `{method} {path}` | {label} |").unwrap();
-            for (role, _) in ROLES {
-                let rights = built_in_role(role).unwrap();
-                let allowed =
-                    if let Requirement::Permission(right) = requirement { rights.contains(right) } else { true };
-                table += if allowed { " ✓ |" } else { " |" };
+            for route in operation.routes() {
+                expected += &format!("{} {route}: {requires}\n", operation.method);
             }
         }
-        crate::testing::check_generated("docs/reference/access.md", "routes", &table);
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/permissions.txt");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, &expected).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), expected, "run with UPDATE_DOCS=1 to write {path}");
     }
 }
