@@ -1,13 +1,12 @@
-//! Generates parts of the simulator's reference page, and tests that the page and the chaos guide match the code.
+//! Generates parts of the simulator's reference pages, and tests that they and the chaos guide match the code.
 
 use campanile_seam::sim::Bound;
-use clap::Command;
 
 use super::command;
-use crate::exit::EXIT_STATUS_HELP;
 use crate::scenario::faults::{COMPONENTS, KINDS};
 
-const PAGE: &str = "../docs/reference/simulator.md";
+/// The pages for users and for maintainers.
+const PAGES: [&str; 2] = ["../docs/reference/simulator.md", "OPTIONS.md"];
 const GUIDE: &str = "../docs/guide/chaos.md";
 
 /// Regenerates everything between `<!-- made: NAME -->` and `<!-- end -->` in `page`.
@@ -21,8 +20,6 @@ fn regenerate(page: &str) -> String {
             "faults" => faults(),
             "parts" => COMPONENTS.map(|part| format!("- `{part}`\n")).concat(),
             "bounds" => bounds(),
-            "verbs" => verbs(),
-            "exit" => format!("```text\n{EXIT_STATUS_HELP}\n```\n"),
             other => panic!("unknown generated section {other}"),
         };
         out += &format!("{before}<!-- made: {name} -->\n{part}<!-- end -->");
@@ -49,44 +46,22 @@ fn bounds() -> String {
     out
 }
 
-fn verbs() -> String {
-    let mut out = String::new();
-    let mut root = hide_env_values(command());
-    root.build();
-    for verb in root.get_subcommands_mut().filter(|verb| !verb.is_hide_set()) {
-        let name = verb.get_name().to_string();
-        let mut verb = verb.clone().mut_args(|arg| {
-            let common = ["json", "simulator", "help"].contains(&arg.get_id().as_str());
-            if common { arg.hide(true) } else { arg }
-        });
-        let help = verb.render_help().to_string();
-        let help: String = help.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-        out += &format!("### `campanile-sim {name}`\n\n```text\n{}\n```\n\n", help.trim_end());
-    }
-    out
-}
-
-fn hide_env_values(command: Command) -> Command {
-    command.mut_args(|arg| arg.hide_env_values(true)).mut_subcommands(hide_env_values)
-}
-
 #[test]
 fn simulator_reference_is_up_to_date() {
-    let written = std::fs::read_to_string(PAGE).unwrap();
-    let page = regenerate(&written);
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(PAGE, &page).unwrap();
-    } else {
-        assert!(
-            written == page,
-            "docs/reference/simulator.md is out of date: run UPDATE_DOCS=1 cargo test -p campanile-sim-tests"
-        );
+    for path in PAGES {
+        let written = std::fs::read_to_string(path).unwrap();
+        let page = regenerate(&written);
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, &page).unwrap();
+        } else {
+            assert!(written == page, "{path} is out of date: run UPDATE_DOCS=1 cargo test -p campanile-sim-tests");
+        }
     }
 }
 
 #[test]
 fn every_scenario_field_expectation_and_example_is_documented() {
-    let page = std::fs::read_to_string(PAGE).unwrap();
+    let page = PAGES.map(|path| std::fs::read_to_string(path).unwrap()).concat();
     let mut scenario = crate::scenario::Scenario::default();
     scenario.seed = Some(1);
     scenario.swarm = Some(crate::scenario::Swarm::default());
