@@ -147,23 +147,7 @@ impl Backends {
         if let Some(by) = stop_by {
             running.stop(by);
         }
-        let end = loop {
-            tokio::select! {
-                biased;
-                end = running.ended() => break end,
-                changed = deadline.changed() => match changed {
-                    Ok(()) => {
-                        let current = *deadline.borrow_and_update();
-                        // Renew the lease even while the command is stopping.
-                        running.renew(current.lease_end);
-                        if let Some(by) = current.stop_by {
-                            running.stop(by);
-                        }
-                    }
-                    Err(_) => break End::Abandoned,
-                }
-            }
-        };
+        let end = wait_for_command(&mut running, &mut deadline).await;
         drop(running);
         if let Some(note) = end.killed_note() {
             log.add(Stream::Error, format!("campanile: {note}\n").as_bytes());
@@ -420,6 +404,27 @@ fn handler_context(claimed: &LocalRun, cancel_rx: watch::Receiver<bool>) -> Hand
         log: None,
         released: Arc::default(),
         steps: None,
+    }
+}
+
+/// Waits until a command ends, and passes it each change of its deadline.
+async fn wait_for_command(running: &mut runner::Running, deadline: &mut watch::Receiver<AttemptDeadline>) -> End {
+    loop {
+        tokio::select! {
+            biased;
+            end = running.ended() => break end,
+            changed = deadline.changed() => match changed {
+                Ok(()) => {
+                    let current = *deadline.borrow_and_update();
+                    // Renew the lease even while the command is stopping.
+                    running.renew(current.lease_end);
+                    if let Some(by) = current.stop_by {
+                        running.stop(by);
+                    }
+                }
+                Err(_) => break End::Abandoned,
+            }
+        }
     }
 }
 

@@ -94,21 +94,7 @@ impl<'a> StepReader<'a> {
     pub fn view(&self, key: StepKey) -> ServiceResult<StepView> {
         let definition = self.view.compiled_step(&self.run, key.step)?;
         let row = self.view.step_row(self.run.id, key)?;
-        let state = match key.part {
-            StepPart::Whole => self.run.state_of(key.step, &row),
-            StepPart::Item(_) if row.stage == StepStage::Waiting => {
-                let step = self.view.step_row(self.run.id, StepKey::whole(key.step))?;
-                if self.run.state_of(key.step, &step).has_ended() { StepState::Cancelled } else { StepState::Waiting }
-            }
-            // The row only counts the undos of the step's items.
-            StepPart::Undo if let Some(Items { counts, .. }) = row.items => match counts {
-                _ if self.run.undoing.is_some_and(|undoing| undoing.step == key.step) => StepState::Running,
-                StepCounts { failed: 1.., .. } => StepState::Failed,
-                StepCounts { cancelled: 1.., .. } => StepState::Cancelled,
-                _ => StepState::Succeeded,
-            },
-            StepPart::Item(_) | StepPart::Undo | StepPart::ItemUndo(_) => row.stage.state(),
-        };
+        let state = self.shown_state(key, &row)?;
         let mut view = StepView::new(definition.name.clone(), state);
         if key.part == StepPart::Whole {
             view.needs = self.view.step_edges(&self.run, key.step)?.needs;
@@ -163,6 +149,24 @@ impl<'a> StepReader<'a> {
         view.signalled_by = row.signalled_by.filter(|caller| !caller.is_empty());
         view.comment = Some(row.comment).filter(|comment| !comment.is_empty());
         Ok(view)
+    }
+
+    fn shown_state(&self, key: StepKey, row: &StepRow) -> ServiceResult<StepState> {
+        Ok(match key.part {
+            StepPart::Whole => self.run.state_of(key.step, row),
+            StepPart::Item(_) if row.stage == StepStage::Waiting => {
+                let step = self.view.step_row(self.run.id, StepKey::whole(key.step))?;
+                if self.run.state_of(key.step, &step).has_ended() { StepState::Cancelled } else { StepState::Waiting }
+            }
+            // The row only counts the undos of the step's items.
+            StepPart::Undo if let Some(Items { counts, .. }) = row.items => match counts {
+                _ if self.run.undoing.is_some_and(|undoing| undoing.step == key.step) => StepState::Running,
+                StepCounts { failed: 1.., .. } => StepState::Failed,
+                StepCounts { cancelled: 1.., .. } => StepState::Cancelled,
+                _ => StepState::Succeeded,
+            },
+            StepPart::Item(_) | StepPart::Undo | StepPart::ItemUndo(_) => row.stage.state(),
+        })
     }
 
     /// Returns whether a result, or one of its items, is older than a step before it that was undone.

@@ -24,18 +24,7 @@ impl Service {
         runs: Vec<Result<RunSteps, RunStepsResult>>,
     ) -> ServiceResult<StepsResponse> {
         self.authorize(&op::STORE_STEPS, by, Some(&worker.namespace)).await?;
-        if !by.is_cluster() || parse_node_worker(&worker.name).is_none() {
-            check_worker(&worker.name)?;
-        }
-        check_count("runs", runs.len(), limits::REPORTED_STEPS)?;
-        check_count("steps", runs.iter().flatten().map(|item| item.steps.len()).sum(), limits::REPORTED_STEPS)?;
-        // This node may not have applied the claim, or the steps to read.
-        let is_known = |item: &RunSteps| item.after.is_none() && held_run(&self.view(), &worker, item).is_ok();
-        if runs.is_empty() || !runs.iter().flatten().all(is_known) {
-            self.barrier(Consistency::Linearizable).await?;
-        }
-        check_namespace(&self.view(), &worker.namespace)?;
-
+        self.check_steps_request(by, &worker, &runs).await?;
         let mut response = StepsResponse::default();
         let mut commands = Vec::new();
         let mut waiting = Vec::new();
@@ -95,6 +84,27 @@ impl Service {
             };
         }
         Ok(response)
+    }
+
+    /// Validates a request, and catches up with the leader unless this node knows enough to answer it.
+    async fn check_steps_request(
+        &self,
+        by: &Principal,
+        worker: &WorkerName,
+        runs: &[Result<RunSteps, RunStepsResult>],
+    ) -> ServiceResult<()> {
+        if !by.is_cluster() || parse_node_worker(&worker.name).is_none() {
+            check_worker(&worker.name)?;
+        }
+        check_count("runs", runs.len(), limits::REPORTED_STEPS)?;
+        check_count("steps", runs.iter().flatten().map(|item| item.steps.len()).sum(), limits::REPORTED_STEPS)?;
+        // This node may not have applied the claim, or the steps to read.
+        let is_known = |item: &RunSteps| item.after.is_none() && held_run(&self.view(), worker, item).is_ok();
+        if runs.is_empty() || !runs.iter().flatten().all(is_known) {
+            self.barrier(Consistency::Linearizable).await?;
+        }
+        check_namespace(&self.view(), &worker.namespace)?;
+        Ok(())
     }
 
     /// Describes the journal of a claimed run whose task is durable, or that has one.

@@ -263,8 +263,19 @@ impl Planner<'_> {
         // `from` has given up the result, and no other may take its place.
         let may_be_skipped = outlook.result.is_some() || (step.condition.is_some() && !outlook.is_certain);
         if has_effect && is_repeated && may_be_skipped && !is_undone {
-            self.notes.left_out.push(name.clone());
+            self.notes.left_out.push(name);
         }
+        self.plan_pieces(walk, step, pieces, outlook)
+    }
+
+    /// Adds one line to the plan for each group of a step's pieces that get the same treatment.
+    fn plan_pieces(
+        &mut self,
+        walk: &Walk<'_>,
+        step: NumberedStep<'_>,
+        pieces: Vec<Piece>,
+        mut outlook: Outlook,
+    ) -> StoreResult<Outlook> {
         let at = self.plan.steps.len();
         let mut lines = Vec::<PlannedStep>::new();
         let mut outputs = Some(Vec::new());
@@ -286,7 +297,7 @@ impl Planner<'_> {
         }
         if lines.is_empty() {
             lines.push(planned_step(
-                name,
+                walk.prefix.clone() + &step.name,
                 if outlook.result.is_some() { "skip" } else { "run" },
                 if step.may_have_approval() && !self.notes.stale.is_empty() {
                     "unless that lets a stale result past an approval"

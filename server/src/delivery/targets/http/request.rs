@@ -96,24 +96,30 @@ impl Http {
         set(headers, "webhook-id", &id);
         set(headers, "webhook-timestamp", &timestamp);
         set(headers, "campanile-cluster-id", &cluster.to_string());
-        set(headers, "campanile-occurrence-id", &run.work_id().to_string());
-        set(headers, "campanile-run-id", &run.id.to_string());
-        set(headers, "campanile-task", run.task_name(&attempt.task_name));
-        set(headers, "campanile-task-id", &run.task.to_string());
-        set(headers, "campanile-attempt", &run.attempt.to_string());
-        set(headers, "campanile-fencing-token", &run.token.to_string());
-        set(headers, "campanile-scheduled-at", &run.scheduled_for().to_string());
-        if let Some(part) = run.part() {
-            set(headers, "campanile-part-index", &part.index.to_string());
-            set(headers, "campanile-part-total", &part.total.to_string());
-        }
-        run.step()
-            .into_iter()
-            .flat_map(|link| campanile_model::api::StepContext::from(link).fields())
-            .chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields))
-            .for_each(|(name, value)| set(headers, name, &value));
+        set_run_headers(headers, attempt);
         Ok(request)
     }
+}
+
+/// Tells the receiver which run and attempt a request belongs to.
+fn set_run_headers(headers: &mut HeaderMap, attempt: &Attempt) {
+    let run = &attempt.run;
+    set(headers, "campanile-occurrence-id", &run.work_id().to_string());
+    set(headers, "campanile-run-id", &run.id.to_string());
+    set(headers, "campanile-task", run.task_name(&attempt.task_name));
+    set(headers, "campanile-task-id", &run.task.to_string());
+    set(headers, "campanile-attempt", &run.attempt.to_string());
+    set(headers, "campanile-fencing-token", &run.token.to_string());
+    set(headers, "campanile-scheduled-at", &run.scheduled_for().to_string());
+    if let Some(part) = run.part() {
+        set(headers, "campanile-part-index", &part.index.to_string());
+        set(headers, "campanile-part-total", &part.total.to_string());
+    }
+    run.step()
+        .into_iter()
+        .flat_map(|link| campanile_model::api::StepContext::from(link).fields())
+        .chain(run.event().into_iter().flat_map(campanile_model::CloudEvent::fields))
+        .for_each(|(name, value)| set(headers, name, &value));
 }
 
 fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
