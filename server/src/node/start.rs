@@ -86,50 +86,15 @@ impl Node {
     ) -> Result<Self, NodeError> {
         check_node_labels(&config.labels).map_err(|rejection| NodeError::Labels(rejection.message))?;
         let (listener, address) = listen_and_advertise(&mut config).await?.unzip();
-        config.replica.peer_listen = reachable(&config.replica.peer_listen, &config).await;
-        config.replica.asks_callers = config.access.is_some();
-        let plans = Arc::new(PlanCache::default());
-        let metrics = Arc::new(Metrics::default());
-        let connections =
-            ConnectionLimits::within(seam::max_open_files(), config.http_connections, config.http_connections_per_host);
-        metrics.connections_limit.set(connections.api as i64);
-        let access = Auth::new(config.access.clone(), config.issuers.clone(), config.vault.clone());
-        let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
-        let pools = Pools::start().map_err(NodeError::Threads)?;
-        let replica = {
-            let config = config.replica.clone();
-            let disk = disk.clone();
-            let clock = clock.clone();
-            let starting = pools.consensus.run(async move { Replica::start(config, disk, preparer, clock).await });
-            starting.await.map_err(NodeError::Threads)??
-        };
-
+        let startup = Startup::start_replica(config, address, disk, clock).await?;
         let (drain_dispatcher, dispatcher_drain) = drain::channel();
         let (drain_executor, executor_drain) = drain::channel();
         let (drain_api, api_drain) = drain::channel();
         let draining = Arc::new(AtomicBool::new(false));
-        let disk_full = Arc::new(AtomicBool::new(false));
-        let logs = config.commands.as_ref().and_then(|commands| commands.logs.clone()).or(config.logs.clone());
-        let logs = logs.map_or_else(Logs::default, |dir| Logs::open(dir, replica.levels().clone()));
-        let (dispatcher, queries) = DispatcherHandle::channel();
-        answer_run_queries(&replica, config.replica.node, logs.clone(), dispatcher.clone());
-        let tracer = Tracer::new(replica.clone(), config.spans.clone());
-        let settings = Reloadable::new(&config);
-        let startup = Startup {
-            config,
-            address,
-            connections,
-            replica,
-            clock,
-            plans,
-            metrics,
-            access,
-            tracer,
-            settings,
-            disk_full,
-            pools,
-        };
 
+        let logs = startup.open_logs();
+        let (dispatcher, queries) = DispatcherHandle::channel();
+        answer_run_queries(&startup.replica, startup.config.replica.node, logs.clone(), dispatcher.clone());
         startup.start_log_writers(&logs);
         let (targets_sender, targets) = oneshot::channel();
         let dispatcher_ended = startup.start_dispatcher(dispatcher_drain, queries, targets_sender);
@@ -212,6 +177,45 @@ struct Startup {
 }
 
 impl Startup {
+    /// Starts the threads and the replica, which all other components need.
+    async fn start_replica(
+        mut config: NodeConfig,
+        address: Option<SocketAddr>,
+        disk: Arc<dyn Disk>,
+        clock: Clock,
+    ) -> Result<Self, NodeError> {
+        config.replica.peer_listen = reachable(&config.replica.peer_listen, &config).await;
+        config.replica.asks_callers = config.access.is_some();
+        let plans = Arc::new(PlanCache::default());
+        let metrics = Arc::new(Metrics::default());
+        let connections =
+            ConnectionLimits::within(seam::max_open_files(), config.http_connections, config.http_connections_per_host);
+        metrics.connections_limit.set(connections.api as i64);
+        let access = Auth::new(config.access.clone(), config.issuers.clone(), config.vault.clone());
+        let preparer = Arc::new(Preparer::new(plans.clone(), access.clone(), config.vault.clone(), seam::rng()));
+        let pools = Pools::start().map_err(NodeError::Threads)?;
+        let replica = {
+            let config = config.replica.clone();
+            let clock = clock.clone();
+            let starting = pools.consensus.run(async move { Replica::start(config, disk, preparer, clock).await });
+            starting.await.map_err(NodeError::Threads)??
+        };
+        Ok(Self {
+            tracer: Tracer::new(replica.clone(), config.spans.clone()),
+            settings: Reloadable::new(&config),
+            disk_full: Arc::default(),
+            config,
+            address,
+            connections,
+            replica,
+            clock,
+            plans,
+            metrics,
+            access,
+            pools,
+        })
+    }
+
     /// Starts a component whose error stops the node. The returned channel completes when the component ends.
     fn start(
         &self,
@@ -229,6 +233,12 @@ impl Startup {
             let _ = done.send(());
         });
         ended
+    }
+
+    fn open_logs(&self) -> Logs {
+        let config = &self.config;
+        let dir = config.commands.as_ref().and_then(|commands| commands.logs.clone()).or(config.logs.clone());
+        dir.map_or_else(Logs::default, |dir| Logs::open(dir, self.replica.levels().clone()))
     }
 
     fn start_log_writers(&self, logs: &Logs) {
