@@ -106,7 +106,7 @@ pub async fn settle(
             Err(error) if total.done == 0 => return Err(error.into()),
             Err(error) => break Err(error),
         };
-        total.done = total.done + settled.done;
+        total.done += settled.done;
         total.next_page_token = settled.next_page_token;
         settled.left.into_iter().for_each(|(why, count)| *total.left.entry(why).or_default() += count);
         if total.next_page_token.is_none() {

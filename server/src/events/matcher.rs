@@ -114,8 +114,8 @@ impl Matcher {
                 },
             };
             self.bytes += if let Some(Match::Error(error)) = &matched { error.len() } else { 0 };
-            self.candidates = self.candidates + 1;
-            self.matches = self.matches + usize::from(matched.is_some());
+            self.candidates += 1;
+            self.matches += usize::from(matched.is_some());
             result.matches.extend(matched.map(|matched| (*candidate, matched)));
             if position + 1 < candidates.len() && (self.is_full() || position + 1 == max) {
                 result.stopped_at = Some(*candidate);

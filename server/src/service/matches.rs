@@ -181,8 +181,8 @@ fn read_page(view: &View, query: &MatchQuery, task: TaskId) -> ServiceResult<Lis
             if page.len() == query.max || bytes >= limits::PAGE_BYTES || scanned >= knob!(ScanRows, limits::SCAN_ROWS) {
                 return Ok((page, Some(position_of(state, id))));
             }
-            scanned = scanned + 1;
-            bytes = bytes + kept.as_ref().map_or(0, |kept| kept.event.event.bytes());
+            scanned += 1;
+            bytes += kept.as_ref().map_or(0, |kept| kept.event.event.bytes());
             page.extend(kept.filter(is_selected).map(|kept| (state, id, kept)));
         }
     }

@@ -102,7 +102,7 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
                     continue;
                 }
                 note_unreachable(&log, output);
-                attempt = attempt + 1;
+                attempt += 1;
                 next = 0;
             }
             Err(error) if !can_log(&run) => return Err(error.into()),
@@ -111,7 +111,7 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
                 if error.code() == Some(Code::LogNotFound.as_str()) && run.queue.as_deref() != Some(EXEC_QUEUE) =>
             {
                 if is_past || run.attempts.iter().any(|ended| ended.number == attempt) {
-                    attempt = attempt + 1;
+                    attempt += 1;
                     next = 0;
                 } else {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -120,7 +120,7 @@ pub async fn follow(client: &Client, id: RunId, first: Option<u32>, output: &mut
             // The attempt's node is down or gone.
             Err(error) if is_past && (error.code() == Some("log_not_found") || error.is_retryable()) => {
                 output.note(&format!("--- attempt {attempt} cannot be shown: {}", error.message()));
-                attempt = attempt + 1;
+                attempt += 1;
                 next = 0;
                 has_no_output = false;
             }

@@ -105,7 +105,7 @@ impl Summary {
             self.groups.push((outcome, group));
         }
         let group = &mut self.groups[index].1;
-        group.count = group.count + entry.count;
+        group.count += entry.count;
         group.last = entry.last;
         let Some(state) = entry.run_state else { return };
         *group.states.entry(state.as_str()).or_default() += 1;

@@ -123,8 +123,8 @@ impl Batch {
 
     fn push(&mut self, run: RunId, evaluation: Evaluation) {
         let (results, bytes) = evaluation.size();
-        self.results = self.results + results;
-        self.bytes = self.bytes + bytes;
+        self.results += results;
+        self.bytes += bytes;
         self.items.push((run, evaluation));
     }
 

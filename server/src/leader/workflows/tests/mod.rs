@@ -134,8 +134,8 @@ fn enumerate_choices(
                 path.push((0, if used < depth { options } else { 1 }));
             }
             let (choice, _) = path[position];
-            position = position + 1;
-            used = used + usize::from(choice > 0);
+            position += 1;
+            used += usize::from(choice > 0);
             choice
         })?;
         count += 1;

@@ -209,7 +209,7 @@ impl<'o> Order<'o> {
             "force" => {
                 let Reply::Run(started) = self.cluster.start(RunSource::Forced(self.run), None) else { panic!() };
                 self.run = started.run;
-                self.repeats = self.repeats + 1;
+                self.repeats += 1;
             }
             "settle" => self.settle(left.iter().find(|piece| piece.in_doubt).unwrap()),
             "replay" => _ = self.cluster.start(RunSource::Letter(self.dead_letter.take().unwrap()), None),
