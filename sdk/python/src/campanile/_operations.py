@@ -2010,6 +2010,20 @@ class Operations:
         )
         return cast("types.DeletedTasks", self._sender.send(call))
 
+    def sync_tasks(self, body: types.SyncRequest, *, headers: Mapping[str, str] | None = None) -> types.Synced:
+        """Makes the namespace's tasks match an app's code. It also needs the permission `read`. Several callers may
+        sync at once, and a sync that has failed halfway is completed by its repeat."""
+        call = build_call(
+            "sync_tasks",
+            "POST",
+            "/v1/namespaces/{}/tasks:sync",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("tasks", "warnings"),
+        )
+        return cast("types.Synced", self._sender.send(call))
+
     def list_workers(
         self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None
     ) -> types.PageWorkerView:
@@ -4259,6 +4273,20 @@ class AsyncOperations:
             expects=("items",),
         )
         return cast("types.DeletedTasks", await self._sender.send(call))
+
+    async def sync_tasks(self, body: types.SyncRequest, *, headers: Mapping[str, str] | None = None) -> types.Synced:
+        """Makes the namespace's tasks match an app's code. It also needs the permission `read`. Several callers may
+        sync at once, and a sync that has failed halfway is completed by its repeat."""
+        call = build_call(
+            "sync_tasks",
+            "POST",
+            "/v1/namespaces/{}/tasks:sync",
+            self._sender.settings.namespace,
+            body=body,
+            headers=headers,
+            expects=("tasks", "warnings"),
+        )
+        return cast("types.Synced", await self._sender.send(call))
 
     async def list_workers(
         self, *, limit: int | None = None, page_token: str | None = None, headers: Mapping[str, str] | None = None

@@ -146,6 +146,7 @@ RESEND: dict[str, Literal["read", "always", "with_key", "by_id", "never"]] = {
     "start_backfill": "with_key",
     "start_sign_in": "never",
     "store_steps": "always",
+    "sync_tasks": "always",
     "test_alert": "never",
     "transfer_leader": "always",
     "trigger_batch": "with_key",

@@ -275,6 +275,16 @@ class Anomaly(TypedDict):
     """The most earlier runs to compare with. Default: 30."""
 
 
+class AppTask(TypedDict):
+    """A task in an app's code."""
+
+    definition: Json
+    """As in the body of a task's `PUT`."""
+    former_names: NotRequired[list[str]]
+    """Earlier names. Their tasks get this definition, without its schedules and triggers."""
+    name: str
+
+
 class AppendLogsRequest(TypedDict):
     """The body of `POST …/logs`: lines for the logs of a worker's runs."""
 
@@ -3238,6 +3248,39 @@ class StepsResponse(TypedDict):
     runs: list[RunStepsResult]
 
 
+class SyncRequest(TypedDict):
+    """The body of `POST …/tasks:sync`."""
+
+    app: NotRequired[str | None]
+    """The app's name, which marks its tasks. Only a named app can pause or prune."""
+    dry_run: NotRequired[bool]
+    """Reports what would happen, and changes nothing."""
+    force: NotRequired[bool]
+    """Also takes over the tasks that another app or a person has written, unless they are in a set."""
+    move_runs: NotRequired[bool]
+    """Moves live runs out of the queues that their tasks have left. It needs the permission `run`."""
+    queues: NotRequired[list[str]]
+    """Further queues of the app. The sync warns of an unnamed app's other tasks in these, and in its tasks'
+    queues."""
+    removed: NotRequired[Removed]
+    tasks: list[AppTask]
+    """All tasks in the app's code."""
+
+
+class Synced(TypedDict):
+    """The response to a sync."""
+
+    tasks: list[SyncedTask]
+    """In the order of the request."""
+    warnings: list[Warning]
+    """Each message names its task."""
+
+
+class SyncedTask(TypedDict):
+    change: NotRequired[Change | None]
+    name: str
+
+
 class Tally(TypedDict):
     """Counts of occurrences by outcome."""
 
@@ -4079,6 +4122,9 @@ type Target = (
 """Where a run goes."""
 
 type WorkerLife = Literal["alive", "weak", "lost"] | str
+
+type Removed = Literal["keep", "pause", "prune"] | str
+"""What a sync does with the app's tasks that are no longer in its code. It always warns of them."""
 
 type ResumeAction = Literal["undo", "expire", "miss", "repeat", "fire", "start", "continue"] | str
 

@@ -1877,6 +1877,18 @@ export class Operations {
     return this.#send(operation, {}, body, options);
   }
 
+  /** `POST /v1/namespaces/{ns}/tasks:sync` */
+  syncTasks(body: T.SyncRequest, options?: CallOptions): Promise<T.Synced> {
+    const operation: Operation = {
+      id: 'sync_tasks',
+      method: 'POST',
+      path: '/v1/namespaces/{ns}/tasks:sync',
+      resend: 'always',
+      fields: ['tasks', 'warnings'],
+    };
+    return this.#send(operation, {}, body, options);
+  }
+
   /** `GET /v1/namespaces/{ns}/workers` */
   listWorkers(options?: CallOptions & { limit?: number; page_token?: string }): Promise<T.PageWorkerView> {
     const operation: Operation = {

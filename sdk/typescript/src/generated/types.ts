@@ -76,6 +76,7 @@ export type AlertView = {
   worker?: string | null;
 };
 export type Anomaly = { deviations?: Ratio; runs?: number };
+export type AppTask = { definition: Json; former_names?: string[]; name: string };
 export type AppendLogsRequest = { runs: RunLines[]; worker: string };
 export type AppendedLines = { code?: string | null; detail?: string | null; run: RunId };
 export type ApprovalView = {
@@ -792,6 +793,7 @@ export type RejectRequest = { reason?: string };
 export type RejectedMessage = { at: Timestamp; code: string; detail: string; id: string };
 export type RemainingReason = 'live' | 'unsettled' | (string & {});
 export type RemainingRun = { reason: RemainingReason; run: RunId };
+export type Removed = 'keep' | 'pause' | 'prune' | (string & {});
 export type Repeat = {
   every: Millis;
   fail_unless?: string | null;
@@ -1170,6 +1172,17 @@ export type StepView = {
 };
 export type StepsRequest = { runs: RunSteps[]; worker: string };
 export type StepsResponse = { runs: RunStepsResult[] };
+export type SyncRequest = {
+  app?: string | null;
+  dry_run?: boolean;
+  force?: boolean;
+  move_runs?: boolean;
+  queues?: string[];
+  removed?: Removed;
+  tasks: AppTask[];
+};
+export type Synced = { tasks: SyncedTask[]; warnings: Warning[] };
+export type SyncedTask = { change?: Change | null; name: string };
 export type Tally = {
   beyond_window: number;
   buffer_full: number;

@@ -1568,6 +1568,22 @@ head?: never;
 patch?: never;
 trace?: never;
 };
+"/v1/namespaces/{ns}/tasks:sync": {
+parameters: {
+query?: never;
+header?: never;
+path?: never;
+cookie?: never;
+};
+get?: never;
+put?: never;
+post: operations["sync_tasks"];
+delete?: never;
+options?: never;
+head?: never;
+patch?: never;
+trace?: never;
+};
 "/v1/namespaces/{ns}/workers": {
 parameters: {
 query?: never;
@@ -1970,6 +1986,11 @@ deviations?: components["schemas"]["Ratio"];
 * @default 30
 */
 runs?: number;
+};
+AppTask: {
+definition: components["schemas"]["Json"];
+former_names?: string[];
+name: string;
 };
 AppendLogsRequest: {
 runs: components["schemas"]["RunLines"][];
@@ -3370,6 +3391,8 @@ RemainingRun: {
 reason: components["schemas"]["RemainingReason"];
 run: components["schemas"]["RunId"];
 };
+/** @enum {string} */
+Removed: "keep" | "pause" | "prune";
 Repeat: {
 every: components["schemas"]["Millis"];
 fail_unless?: string | null;
@@ -3977,6 +4000,23 @@ worker: string;
 };
 StepsResponse: {
 runs: components["schemas"]["RunStepsResult"][];
+};
+SyncRequest: {
+app?: string | null;
+dry_run?: boolean;
+force?: boolean;
+move_runs?: boolean;
+queues?: string[];
+removed?: components["schemas"]["Removed"];
+tasks: components["schemas"]["AppTask"][];
+};
+Synced: {
+tasks: components["schemas"]["SyncedTask"][];
+warnings: components["schemas"]["Warning"][];
+};
+SyncedTask: {
+change?: components["schemas"]["Change"] | null;
+name: string;
 };
 Tally: {
 /** Format: int64 */
@@ -9385,6 +9425,39 @@ headers: {
 };
 content: {
 "application/json": components["schemas"]["DeletedTasks"];
+};
+};
+default: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/problem+json": components["schemas"]["Problem"];
+};
+};
+};
+};
+sync_tasks: {
+parameters: {
+query?: never;
+header?: never;
+path: {
+ns: string;
+};
+cookie?: never;
+};
+requestBody: {
+content: {
+"application/json": components["schemas"]["SyncRequest"];
+};
+};
+responses: {
+200: {
+headers: {
+[name: string]: unknown;
+};
+content: {
+"application/json": components["schemas"]["Synced"];
 };
 };
 default: {
