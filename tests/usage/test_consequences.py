@@ -32,7 +32,7 @@ class DryRuns(EventCase):
         self.assertEqual(warnings(self.call("POST", "tasks/a/resume?dry_run=true")), ["held_runs_start"])
 
     def test_a_resume_says_that_a_past_time_fires_at_once(self):
-        for name, time, expected in (("past", PAST, ["fires_at_once"]), ("future", FUTURE, [])):
+        for name, time, expected in (("past", PAST, ["fires_now"]), ("future", FUTURE, [])):
             self.put(name, schedules=[{"at": time}], state="paused")
             self.assertEqual(warnings(self.call("POST", f"tasks/{name}/resume?dry_run=true")), expected)
             self.assertEqual(warnings(self.call("POST", f"tasks/{name}/resume?dry_run=true&skip=true")), [])

@@ -170,7 +170,7 @@ pub(super) fn before_resume(view: &View, task: &TaskState, now: Timestamp, skip:
     let mut warnings = Vec::new();
     if let Some(held) = task.overdue_held(view.level(), now).filter(|_| !skip) {
         let message = format!("its time, {}, has passed, so it fires at once", held.scheduled_at);
-        warnings.push(Warning::new("fires_at_once", message));
+        warnings.push(Warning::new("fires_now", message));
     }
     let held = count_held_runs(view, task)?;
     if held > 0 {

@@ -14,7 +14,7 @@
 
   let dryRun = $state.raw<Schemas['TaskWritten']>();
   let skip = $state(false);
-  const isOverdue = (code: string): boolean => code === 'fires_at_once';
+  const isOverdue = (code: string): boolean => code === 'fires_now';
 
   function answer({ name, change, state, warnings }: Schemas['TaskWritten']): Answer {
     if (change === 'unchanged') return { done: `Nothing has changed: ${name} is ${state}.`, warnings };
