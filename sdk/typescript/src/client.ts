@@ -1,6 +1,6 @@
 // The client: the generated call of every operation, and shorter forms of the common ones.
 import { keyText } from './checks.js';
-import { APP_LABEL, expand, isOneTime, type TaskInput } from './definition.js';
+import { expand, isOneTime, type TaskInput } from './definition.js';
 import { BatchError, errorOf, warn } from './errors.js';
 import type * as I from './generated/inputs.js';
 import { Operations } from './generated/operations.js';
@@ -32,9 +32,8 @@ export function keyOf({ idempotencyKey, headers = {} }: KeyOptions): string | un
   return keyText(idempotencyKey ?? header?.[1]);
 }
 
-/** A sync writes its tasks at every deploy, and means to add no job. */
 function addedNoJob(task: I.TaskSpecSentBack, { change }: TaskWritten): boolean {
-  return change !== 'created' && isOneTime(task) && !task.labels?.[APP_LABEL];
+  return change !== 'created' && isOneTime(task);
 }
 
 function warnOfNoJob({ name, change }: TaskWritten): void {

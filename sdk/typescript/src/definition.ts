@@ -53,6 +53,3 @@ export function expand(task: TaskInput): I.TaskSpecSentBack {
 export function isOneTime({ schedules }: I.TaskSpecSentBack): boolean {
   return Boolean(schedules?.length && schedules.every((schedule) => 'at' in schedule || 'delay' in schedule));
 }
-
-/** Marks the tasks that a sync may replace. An `apply` without a set leaves no mark, but removes this one. */
-export const APP_LABEL = 'campanile/app';

@@ -4,7 +4,7 @@ export { App, type AppOptions, type AppTaskOptions } from './app/app.js';
 export { RunFailedError, type Run } from './app/run.js';
 export type { ScheduleOptions, TaskSchedule } from './app/schedules.js';
 export type { StandardSchema } from './app/schema.js';
-export type { SyncOptions } from './app/sync-state.js';
+export type { SyncOptions } from './app/sync.js';
 export type { EnqueueCall, EnqueueManyOptions, EnqueueMiddleware, Task, TransactionOptions } from './app/task.js';
 export { callHandler } from './app/testing.js';
 export { StepFailed, WaitTimedOut } from './functions/step-failed.js';

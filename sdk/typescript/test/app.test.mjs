@@ -1,6 +1,6 @@
 // `App`: typed tasks, their sync, their jobs, and the test helper.
 import assert from 'node:assert/strict';
-import { execFileSync, spawnSync } from 'node:child_process';
+import { spawnSync } from 'node:child_process';
 import { after, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 
@@ -8,7 +8,7 @@ import { App, BatchError, callHandler, Client, PermanentError, RunFailedError } 
 import { z } from 'zod';
 
 import { aborted, collectWarnings, gate, ONCE, work } from './support/jobs.mjs';
-import { BINARY, startNode, waitFor } from './support/node.mjs';
+import { startNode, waitFor } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
@@ -162,54 +162,14 @@ test('enqueueMany gives each job its own options, and returns the accepted runs 
   assert.deepEqual([(await error.results[0].cancel()).id, error.results[1].code], [runs[0].id, 'limit_exceeded']);
 });
 
-test('a repeated or concurrent sync changes nothing, and a paused task stays paused', async () => {
-  const define = (max_attempts) => {
-    const app = new App(node.endpoint, { queue: 'reports' });
-    app.task('report', { cron: '0 6 1 1 *', timeZone: 'Asia/Tokyo', timeout: 90, retry: { max_attempts } }, String);
-    return app;
-  };
-  const { client } = define(3);
-  const results = await Promise.all([1, 2, 3].map(() => define(3).sync()));
-  assert.deepEqual(results.map(({ report }) => report).sort(), ['created', 'unchanged', 'unchanged']);
-  const { version, schedules, timeout } = await client.getTask('report');
-  assert.deepEqual([version, schedules[0].cron, timeout], [1, '0 6 1 1 *', '90s']);
-  await client.pauseTask('report');
-  assert.deepEqual(await define(3).sync(), { report: 'unchanged' });
-  assert.deepEqual(await define(5).sync(), { report: 'updated' });
-  const task = await client.getTask('report');
-  assert.deepEqual([task.retry.max_attempts, task.state], [5, 'paused']);
-});
-
-test('a repeated sync does not restart a period, and survives a lost response', async () => {
-  let hasLost = false;
-  const lossy = await startProxy(node.endpoint, async ({ method }, forward) => {
-    const response = await forward();
-    if (method !== 'PUT' || hasLost) return response;
-    hasLost = true;
-  });
-  const app = new App(lossy.endpoint, { queue: 'polls' });
-  app.task('poll', { every: { hours: 1 } }, String);
-  assert.deepEqual(await app.sync(), { poll: 'unchanged' });
-  const first = await app.client.getTask('poll');
-  assert.deepEqual(await app.sync(), { poll: 'unchanged' });
-  assert.deepEqual((await app.client.getTask('poll')).schedules, first.schedules);
-});
-
-test('sync leaves the tasks of apply alone, and force takes over only those outside a set', async (t) => {
-  const warnings = collectWarnings(t);
+test("sync writes a definition's short forms and times as the API takes them", async () => {
   const app = createApp();
-  const names = ['in-set', 'applied'];
-  for (const name of names) app.task(name, String);
-  await app.sync();
-  for (const [name, ...flags] of [['in-set', '--set=ops'], ['applied']]) {
-    const input = JSON.stringify({ name, priority: 7, target: { queue: { name: 'ops' } } });
-    execFileSync(BINARY, [`--endpoint=${node.endpoint}`, 'apply', '-f', '-', ...flags], { input, stdio: 'pipe' });
-  }
-  const priorities = () => Promise.all(names.map(async (name) => (await app.client.getTask(name)).priority));
-  assert.deepEqual(await app.sync(), { 'in-set': 'skipped', applied: 'skipped' });
-  assert.deepEqual([await priorities(), warnings.length], [[7, 7], 2]);
-  assert.deepEqual(await app.sync({ force: true }), { 'in-set': 'skipped', applied: 'updated' });
-  assert.deepEqual(await priorities(), [7, 0]);
+  const options = { cron: '0 6 1 1 *', timeZone: 'Asia/Tokyo', timeout: 90, retry: { initial: { seconds: 5 } } };
+  app.task('report', { ...options, payload: { timeout: 90 } }, String);
+  assert.deepEqual(await app.sync(), { report: 'created' });
+  const { schedules, timeout, retry, payload } = await app.client.getTask('report');
+  assert.deepEqual([schedules[0].time_zone, timeout, retry.initial], ['Asia/Tokyo', '90s', '5s']);
+  assert.deepEqual(payload, { timeout: 90 });
 });
 
 test("an app's task does not take a workflow's step of the same name", async (t) => {

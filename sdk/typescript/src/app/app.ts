@@ -11,7 +11,6 @@ import type { OutboxPool } from '../outbox/table.js';
 import type { JobMiddleware } from '../worker/job.js';
 import { appParts, type AppParts, type WorkerOptions } from '../worker/options.js';
 import { Worker } from '../worker/worker.js';
-import { syncRemoved } from './removed.js';
 import { Schedules } from './schedules.js';
 import {
   parse,
@@ -22,8 +21,7 @@ import {
   type OutputOf,
   type StandardSchema,
 } from './schema.js';
-import type { SyncOptions } from './sync-state.js';
-import { syncTask, type Declared, type SyncResult } from './sync.js';
+import { sync, type Declared, type SyncOptions, type SyncResult } from './sync.js';
 import { Task, type EnqueueMiddleware, type Producer, type TaskHandler } from './task.js';
 
 export interface AppOptions extends ClientOptions {
@@ -68,6 +66,7 @@ type Plain<Payload> = Payload extends Decoded<Payload> ? Payload : Payload & Dec
 
 interface Entry extends Declared {
   task: Task<never>;
+  queue: string;
   needsPayload: boolean;
   handling: DurableOptions;
 }
@@ -235,20 +234,8 @@ export class App {
         warn(`the handler of task "${name}" takes a payload, but its scheduled runs have none: set the option payload`);
       }
     }
-    const sync = {
-      client: this.client,
-      app: this.#name,
-      names: this.#names,
-      paused: new Set<string>(),
-      force,
-      dryRun,
-      move,
-      removed,
-    };
-    const results: Record<string, SyncResult> = {};
-    for (const entry of this.#entries) results[entry.name] = await syncTask(sync, entry);
-    await syncRemoved(sync, [this.#queue, ...this.#taskQueues]);
-    return results;
+    const fields = { app: this.#name, queues: [this.#queue], force, dry_run: dryRun, move_runs: move, removed };
+    return sync(this.client, this.#entries, fields);
   }
 
   /** Returns a worker with the handlers of the tasks defined so far. By default it claims from all their queues. */

@@ -7,7 +7,6 @@ import type { Client } from '../client.js';
 import { hasCode, warn } from '../errors.js';
 import type { TaskSpecSentBack } from '../generated/inputs.js';
 import type { TaskView } from '../generated/types.js';
-import { withTask } from './ownership.js';
 
 const OWNER_LABEL = 'campanile/schedule-of';
 const APP_NAME_LABEL = 'campanile/schedule-app';
@@ -15,6 +14,9 @@ const MAX_LABEL_BYTES = 128;
 const MAX_NAME_BYTES = 200;
 const ID = /^[\w.:-]+$/;
 const PAGE_SIZE = 1000;
+/** The errors after which a schedule is read again: another process has removed it, or an answer was lost. */
+const LOST_RACE = ['task_not_found', 'task_finished', 'conflict', 'outcome_unknown'];
+const MAX_TRIES = 5;
 
 export interface ScheduleOptions {
   cron: string;
@@ -39,11 +41,21 @@ function prefixOf(task: string): string {
 }
 
 /** One that was removed while it had failed work stays as a task, without its cron. */
-function isSchedule(view: TaskView | undefined): view is TaskView {
-  return view?.labels?.[OWNER_LABEL] !== undefined && Boolean(view.schedules?.length);
+function isSchedule(view: TaskView): boolean {
+  return view.labels?.[OWNER_LABEL] !== undefined && Boolean(view.schedules?.length);
 }
 
-export async function* listSchedules(client: Client, task: string): AsyncGenerator<TaskSchedule> {
+async function findSchedule(client: Client, name: string): Promise<TaskView | undefined> {
+  try {
+    const view = await client.getTask(name);
+    return view.state !== 'deleted' && isSchedule(view) ? view : undefined;
+  } catch (error) {
+    if (hasCode(error, 'task_not_found')) return undefined;
+    throw error;
+  }
+}
+
+async function* listSchedules(client: Client, task: string): AsyncGenerator<TaskSchedule> {
   const prefix = prefixOf(task);
   for await (const view of client.paginate((page) => client.listTasks({ prefix, limit: PAGE_SIZE, ...page }))) {
     const id = view.name.slice(prefix.length);
@@ -94,7 +106,7 @@ export class Schedules {
     const [current, ...formerNames] = this.#namesOf(id);
     let name = current;
     for (const former of formerNames) {
-      if (await withTask(this.#client, former, async (view) => isSchedule(view))) name = former;
+      if (await findSchedule(this.#client, former)) name = former;
     }
     const { warnings = [] } = await this.#client.putTask(name, {
       target: { workflow: { steps: { run: { task } } } },
@@ -122,25 +134,36 @@ export class Schedules {
   async remove(id: string): Promise<boolean> {
     const names = this.#namesOf(id);
     // A refusal under a former name must come before the first deletion.
-    for (const former of names.slice(1)) await withTask(this.#client, former, async (view) => this.#checkOwner(view));
+    for (const former of names.slice(1)) await this.#findOwn(former);
     let hasExisted = false;
     for (const name of names) {
-      await withTask(this.#client, name, async (view) => {
-        if (!isSchedule(view)) return;
-        this.#checkOwner(view);
-        hasExisted = true;
-        await this.#delete(view);
-      });
+      if (await this.#removeName(name)) hasExisted = true;
     }
     return hasExisted;
   }
 
-  #checkOwner(view: TaskView | undefined): void {
-    if (!isSchedule(view)) return;
-    const owner = view.labels?.[APP_NAME_LABEL];
-    if (owner !== undefined && owner !== this.#app) {
-      throw new Error(`the schedule "${view.name}" belongs to the app "${owner}", so only that removes it`);
+  /** Returns whether a schedule had this name. */
+  async #removeName(name: string): Promise<boolean> {
+    for (let tries = 1; ; tries++) {
+      const view = await this.#findOwn(name);
+      if (!view) return tries > 1;
+      try {
+        await this.#delete(view);
+        return true;
+      } catch (error) {
+        if (tries === MAX_TRIES || !hasCode(error, ...LOST_RACE)) throw error;
+      }
     }
+  }
+
+  /** Throws if the schedule is another app's. */
+  async #findOwn(name: string): Promise<TaskView | undefined> {
+    const view = await findSchedule(this.#client, name);
+    const owner = view?.labels?.[APP_NAME_LABEL];
+    if (owner !== undefined && owner !== this.#app) {
+      throw new Error(`the schedule "${name}" belongs to the app "${owner}", so only that removes it`);
+    }
+    return view;
   }
 
   async #delete({ id, name, target, labels }: TaskView): Promise<void> {

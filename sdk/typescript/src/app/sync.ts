@@ -1,121 +1,79 @@
-// Writes one task of an `App` to the cluster. It must never replace a task that `campanile apply` wrote.
+// Sends an app's tasks to a node, which makes the cluster's tasks match them.
 import type { Client } from '../client.js';
-import { APP_LABEL } from '../definition.js';
-import { errorOf, warn } from '../errors.js';
+import { CampanileError, describe, hasCode, warn } from '../errors.js';
 import type { TaskSpecSentBack } from '../generated/inputs.js';
-import type { BatchLine, Change, TaskView, TaskWritten } from '../generated/types.js';
-import { changeMatching } from '../jobs/matching.js';
-import {
-  ifUnchanged,
-  isPausedBySync,
-  NAME_LABEL,
-  queueOf,
-  reasonToSkip,
-  RENAMED_LABEL,
-  withTask,
-} from './ownership.js';
-import { pauseNewerName } from './removed.js';
-import type { Sync } from './sync-state.js';
+import type { AppTask, Change, Synced, SyncRequest } from '../generated/types.js';
+import { formatTimes } from '../http/format-times.js';
+import { pause } from '../time.js';
+
+/** A node answers `overloaded` while it deletes an earlier task with one of the names, which can take minutes. */
+const MAX_OVERLOADED_MINUTES = 10;
+const OVERLOADED_PAUSE_MS = 1000;
+
+export interface SyncOptions {
+  /** Takes over the tasks that something else wrote, unless they are in a set of `campanile apply`. */
+  force?: boolean;
+  /** Writes nothing, and returns and warns as a real sync would. */
+  dryRun?: boolean;
+  /** Moves the runs that wait in a task's earlier queues to its current one. */
+  move?: boolean;
+  /** What a named app does with its tasks that are no longer in the code. Default: `keep`. */
+  removed?: 'keep' | 'pause' | 'prune';
+}
 
 export type SyncResult = Change | 'skipped';
 
 export interface Declared {
   name: string;
   definition: TaskSpecSentBack;
-  queue: string;
   formerNames: readonly string[];
 }
 
-export function syncTask(sync: Sync, task: Declared): Promise<SyncResult> {
-  const { client } = sync;
-  return withTask(client, task.name, async (current, first) => {
-    const reason = current && reasonToSkip(current, sync.app, sync.force);
-    if (reason) {
-      warn(`sync skips the task "${task.name}": ${reason}`);
-      return 'skipped';
-    }
-    let { definition } = task;
-    // An invalid schedule must not stop that of another name.
-    if (task.formerNames.length > 0 || current?.labels?.[RENAMED_LABEL]) await tryOut(client, task.name, definition);
-    if (current) await pauseNewerName(sync, current);
-    for (const name of task.formerNames) {
-      const former = await syncFormer(sync, task, name);
-      if (!former || current) continue;
-      if (wouldRepeat(task, former) || (former.state === 'paused' && !(await isPausedBySync(client, former)))) {
-        definition = { ...definition, state: 'paused' };
+export async function sync(
+  client: Client,
+  declared: readonly Declared[],
+  fields: Omit<SyncRequest, 'tasks'>,
+): Promise<Record<string, SyncResult>> {
+  const { tasks, warnings } = await send(client, { ...fields, tasks: declared.map(appTask) });
+  for (const { message } of warnings) warn(message);
+  return Object.fromEntries(tasks.map(({ name, change }) => [name, change ?? 'skipped']));
+}
+
+function appTask({ name, formerNames, definition }: Declared): AppTask {
+  // The API's schema has any JSON here, so the client cannot find the times by itself.
+  return { name, former_names: [...formerNames], definition: formatTimes(name, definition, 'TaskSpecSentBack') };
+}
+
+async function send(client: Client, request: SyncRequest): Promise<Synced> {
+  let giveUpAt: number | undefined;
+  for (;;) {
+    try {
+      return await client.syncTasks(request);
+    } catch (error) {
+      if (lacksRoute(error)) throw upgradeError(error);
+      if (!isOverloaded(error)) throw error;
+      if (giveUpAt === undefined) {
+        warn(`sync waits up to ${MAX_OVERLOADED_MINUTES} minutes for the cluster: ${describe(error)}`);
+        giveUpAt = performance.now() + MAX_OVERLOADED_MINUTES * 60_000;
       }
+      if (performance.now() >= giveUpAt) throw error;
+      await pause(OVERLOADED_PAUSE_MS);
     }
-    if (current && !sync.dryRun && (await isPausedBySync(client, current))) {
-      await client.resumeTask(task.name, ifUnchanged(current));
-    }
-    return write(sync, { ...task, definition }, current, first);
-  });
-}
-
-/** Stops a former name of `task` from firing. Returns that task as it was, if it is this app's. */
-function syncFormer(sync: Sync, task: Declared, name: string): Promise<TaskView | undefined> {
-  return withTask(sync.client, name, async (current, first) => {
-    if (!current) return undefined;
-    if (reasonToSkip(current, sync.app, false)) {
-      warn(`sync skips the former name "${name}": that task is not this app's`);
-      return undefined;
-    }
-    await pauseNewerName(sync, current);
-    const labels = { ...task.definition.labels, [RENAMED_LABEL]: task.name };
-    const definition = { ...task.definition, labels, schedules: [], triggers: undefined };
-    await write(sync, { ...task, name, definition }, current, first);
-    return current;
-  });
-}
-
-/** Warns of what a new name does not take over. Returns whether it would repeat a limited number of runs. */
-function wouldRepeat({ name, definition }: Declared, former: TaskView): boolean {
-  const { schedules, remaining, overlap } = definition;
-  const has = (kind: string): boolean => Boolean(schedules?.some((schedule) => kind in schedule));
-  const repeats = (typeof remaining === 'number' || has('at') || has('delay')) && former.tally.fired > 0;
-  const subject = `the task "${name}", formerly "${former.name}",`;
-  if (repeats) warn(`${subject} would repeat its limited runs, so it is created paused`);
-  if (has('every')) warn(`${subject} starts its interval again`);
-  if (overlap && overlap !== 'allow') warn(`${subject} may run beside the runs of its former name, despite overlap`);
-  return repeats;
-}
-
-async function tryOut(client: Client, name: string, definition: TaskSpecSentBack): Promise<TaskWritten> {
-  const [line] = (await client.createBatch([{ ...definition, name }], { mode: 'dry_run' })) as [BatchLine];
-  if ('error' in line) throw errorOf(line.error);
-  return line.task;
-}
-
-async function write(
-  sync: Sync,
-  { name, definition, queue }: Declared,
-  current: TaskView | undefined,
-  first: TaskView | undefined,
-): Promise<Change> {
-  const { client, app, dryRun, move } = sync;
-  const marked = {
-    ...definition,
-    labels: { ...definition.labels, [APP_LABEL]: 'true', ...(app && { [NAME_LABEL]: app }) },
-  };
-  const { change, warnings = [] } = await (dryRun
-    ? tryOut(client, name, marked)
-    : client.putTask(name, marked, current ? ifUnchanged(current) : { ifNoneMatch: '*' }));
-  const oldQueue = (first && queueOf(first)) ?? queue;
-  if (oldQueue !== queue && first?.labels?.[APP_LABEL] && !first.labels[NAME_LABEL]) {
-    const changed = `task "${name}" changes from the queue "${oldQueue}" to "${queue}"`;
-    warn(`${changed}. If two apps have a task of this name, name the apps: new App(endpoints, { name, queue })`);
   }
-  const moves = move && current && !dryRun;
-  if (moves) await moveRuns(client, name);
-  for (const { code, message } of warnings) {
-    if (code === 'runs_in_old_queue') {
-      if (!moves) warn(`task "${name}": ${message}. sync({ move: true }) moves them`);
-    } else if (code !== 'runs_keep_old_version') warn(`task "${name}": ${message}`);
-  }
-  return change;
 }
 
-async function moveRuns(client: Client, task: string): Promise<void> {
-  const left = (await changeMatching({ task }, (selection) => client.moveRuns(selection))).filter(({ code }) => code);
-  if (left[0]) warn(`task "${task}": ${left.length} of its runs did not move: ${left[0].detail ?? left[0].code}`);
+/** A call whose time ends during its last try has the node's earlier answer as its cause. */
+function isOverloaded(error: unknown): boolean {
+  const answer = hasCode(error, 'outcome_unknown') ? (error as Error).cause : error;
+  return hasCode(answer, 'overloaded');
+}
+
+function lacksRoute(error: unknown): error is CampanileError {
+  if (!(error instanceof CampanileError)) return false;
+  return error.status === 405 || (error.status === 404 && hasCode(error, 'not_found', 'invalid_response'));
+}
+
+function upgradeError({ code, detail, status, problem }: CampanileError): CampanileError {
+  const advice = 'upgrade the nodes first: a sync needs nodes of 0.7 or later';
+  return new CampanileError(code, `${detail} (${advice})`, { status, problem });
 }

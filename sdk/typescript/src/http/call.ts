@@ -75,8 +75,10 @@ export const DEFAULT_BACK_OFFS = 6;
 export const JSON_TYPE = 'application/json';
 export const NDJSON_TYPE = 'application/x-ndjson';
 /** Operations that may take a minute. */
-const SLOW = new Set(['add_node', 'remove_node', 'transfer_leader', 'read_dump', 'delete_namespace']);
+const SLOW = new Set(['add_node', 'remove_node', 'transfer_leader', 'read_dump', 'delete_namespace', 'sync_tasks']);
 const SLOW_MS = 60_000;
+/** A sync that moves runs answers once it has moved all of them. */
+const MOVING_SYNC_MS = 600_000;
 const MAX_WAIT_MS = 60_000;
 /** Operations that get no random key. `Client.trigger` adds one, and a replay takes one only for a list of runs. */
 const NO_DEFAULT_KEY = new Set(['trigger_task', 'replay_dead']);
@@ -132,7 +134,7 @@ export function buildCall(
     mayShare: isKeyedTrigger && json?.[0] === '{' && (body as { key?: string }).key === undefined,
     mayRetry: true,
     maxBackOffs: (timeout ?? clientTimeout) === undefined ? DEFAULT_BACK_OFFS : Infinity,
-    extraMs: SLOW.has(operation.id) ? SLOW_MS : wait ? waitMs(String(wait)) : 0,
+    extraMs: wait ? waitMs(String(wait)) : workMs(operation, body),
     timeout,
     signal,
   };
@@ -163,6 +165,11 @@ type ClaimFields = { wait?: string; claim_id?: string } | undefined;
 /** The ISO 8601 form counts as the longest wait. */
 function waitMs(wait: string): number {
   return /^\d/.test(wait) ? Math.min(parseDuration(wait), MAX_WAIT_MS) : MAX_WAIT_MS;
+}
+
+function workMs({ id }: Operation, body: unknown): number {
+  if (id === 'sync_tasks' && (body as { move_runs?: boolean } | undefined)?.move_runs) return MOVING_SYNC_MS;
+  return SLOW.has(id) ? SLOW_MS : 0;
 }
 
 function encodeSegment(name: string, value: unknown): string {
