@@ -190,7 +190,7 @@ type Warning struct {
 
 func taskPath(name string) string { return "tasks/" + url.PathEscape(name) }
 
-// PutTask creates a task, or replaces its whole definition. If that takes the task from a named app of another SDK, it
+// PutTask creates a task, or replaces its whole definition. If that takes the task from a named app, it
 // adds the warning "app_task_replaced", and logs it with [slog]. Noticing that needs the permission to read.
 func (c *Client) PutTask(ctx context.Context, name string, definition Definition) (*TaskInfo, error) {
 	body, err := definition.MarshalJSON()

@@ -69,6 +69,18 @@ func ExampleOutbox() {
 	fmt.Println(placeOrder(Order{8812, "ann@example.org"}))
 }
 
+func ExampleClient_Sync() {
+	tasks := []campanile.AppTask{
+		{Name: SendReceipt.Name, Definition: campanile.Definition{Queue: "mail", MaxAttempts: 5}},
+		{Name: "digest", FormerNames: []string{"summary"}, Definition: campanile.Definition{Queue: "mail", Cron: "0 8 * * *"}},
+	}
+	synced, err := client.Sync(ctx, tasks, campanile.SyncOptions{App: "shop", Removed: campanile.RemovedPause})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(synced.Changes["digest"]) // created, updated, unchanged or skipped
+}
+
 var Report = campanile.Task[string, any]{Name: "report"}
 
 func ExampleTask_Schedule() {

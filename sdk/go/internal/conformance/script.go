@@ -16,7 +16,13 @@ type script struct {
 	Tasks []struct {
 		Name, Queue, File string
 		Numbers           bool
+		Every             int
+		FormerNames       []string `json:"former_names"`
 	}
+	Name               string
+	Force, Move        bool
+	DryRun             bool `json:"dry_run"`
+	Removed            campanile.Removed
 	Do, Task, Key, Run string
 	Payloads           []any
 }
@@ -71,18 +77,36 @@ func (s script) worker(client *campanile.Client) *campanile.Worker {
 	worker.Use(failOnRequest)
 	for _, task := range s.Tasks {
 		worker.Queues = append(worker.Queues, task.Queue)
+		handler := echo[any](task.File)
 		if task.Numbers {
-			worker.Handle(task.Name, echo[int](task.File))
-		} else {
-			worker.Handle(task.Name, echo[any](task.File))
+			handler = echo[int](task.File)
+		}
+		for _, name := range append(task.FormerNames, task.Name) {
+			worker.Handle(name, handler)
 		}
 	}
 	return worker
 }
 
+func (s script) sync(ctx context.Context, client *campanile.Client) (map[string]string, error) {
+	var tasks []campanile.AppTask
+	for _, task := range s.Tasks {
+		definition := campanile.Definition{Queue: task.Queue, Every: time.Duration(task.Every) * time.Second}
+		tasks = append(tasks, campanile.AppTask{Name: task.Name, FormerNames: task.FormerNames, Definition: definition})
+	}
+	options := campanile.SyncOptions{App: s.Name, Force: s.Force, DryRun: s.DryRun, Move: s.Move, Removed: s.Removed}
+	synced, err := client.Sync(ctx, tasks, options)
+	if err != nil {
+		return nil, err
+	}
+	return synced.Changes, nil
+}
+
 func (s script) act(ctx context.Context, client *campanile.Client) (any, error) {
 	task := campanile.Task[any, any]{Name: s.Task}
 	switch s.Do {
+	case "sync":
+		return s.sync(ctx, client)
 	case "enqueue":
 		runs, err := task.EnqueueMany(ctx, client, s.Payloads, campanile.WithKey(s.Key))
 		if err != nil {
