@@ -1,6 +1,6 @@
 """What an app's sync does to the tasks of its earlier versions, and of other apps."""
 
-from scenario import ClusterCase, only_in
+from scenario import ClusterCase, in_every_sdk, only_in
 from support.harness import DEFAULT, unique
 
 with_every_app = only_in("rust", "python", "typescript")
@@ -16,7 +16,7 @@ def of_tasks(scenario, *names, field="state"):
 class Sync(ClusterCase):
     size = 1
 
-    @with_every_app
+    @in_every_sdk
     def test_a_dry_run_writes_nothing_and_reports_as_the_sync_does(self, scenario):
         names = same, changed, added, gone = [unique() for _ in range(4)]
         scenario.sync({same: {}, changed: {}, gone: {}})
@@ -29,7 +29,7 @@ class Sync(ClusterCase):
         self.assertEqual(scenario.sync(code, removed="prune")[0], changes)
         self.assertEqual(of_tasks(scenario, *names, field="version"), [1, 2, 1, None])
 
-    @with_every_app
+    @in_every_sdk
     def test_only_force_takes_the_task_of_another_named_app(self, scenario):
         task = scenario.task
         labels = {"campanile/app": "true", "campanile/app-name": "billing"}
@@ -37,6 +37,13 @@ class Sync(ClusterCase):
         changes, warnings = scenario.sync({task: {}})
         self.assertEqual((changes, of_tasks(scenario, task, field="labels")), ({task: "skipped"}, [labels]))
         self.assertRegex(warnings, f"{task}.*billing.*{scenario.queue}.*force")
+        self.assertEqual(scenario.sync({task: {}}, force=True)[0], {task: "updated"})
+        self.assertEqual(of_tasks(scenario, task, field="labels"), [labels | {"campanile/app-name": scenario.queue}])
+
+    @with_every_app
+    def test_an_app_neither_enqueues_nor_does_the_jobs_of_another_named_app(self, scenario):
+        task = scenario.task
+        scenario.put_task(labels={"campanile/app": "true", "campanile/app-name": "billing"})
         self.assertIn("billing", scenario.start_script("enqueue", payloads=[1]).answer("error"))
         self.assertEqual(scenario.runs(), [])
         foreign = scenario.submit(1)
@@ -48,10 +55,8 @@ class Sync(ClusterCase):
         scenario.finish_by_hand("billed")
         ended = scenario.ended(foreign)
         self.assertEqual((ended["attempt"], ended["output"]), (1, "billed"))
-        self.assertEqual(scenario.sync({task: {}}, force=True)[0], {task: "updated"})
-        self.assertEqual(of_tasks(scenario, task, field="labels"), [labels | {"campanile/app-name": scenario.queue}])
 
-    @with_every_app
+    @in_every_sdk
     def test_a_task_that_left_the_code_is_reported_and_keeps_its_runs(self, scenario):
         left = scenario.task
         stays = unique()
@@ -61,7 +66,7 @@ class Sync(ClusterCase):
         runs = [scenario.submit(1), scenario.submit(2, delay="1h")]
         changes, warnings = scenario.sync(new)
         self.assertEqual((changes, of_tasks(scenario, left)), ({stays: "unchanged"}, ["active"]))
-        self.assertRegex(warnings, f"{left}.*no longer in the code.*still fires.*(2 runs|runs: 2)")
+        self.assertRegex(warnings, f"{left}.*no longer in the code.*still fires.*has 2 runs left")
         scenario.variables["CAMPANILE_REASON"] = "a deploy"
         scenario.sync(new, removed="prune")
         self.assertEqual(of_tasks(scenario, left), ["paused"])
@@ -73,7 +78,7 @@ class Sync(ClusterCase):
         scenario.sync(old)
         self.assertEqual(of_tasks(scenario, left, stays), ["active", "paused"])
 
-    @with_every_app
+    @in_every_sdk
     def test_runs_in_an_old_queue_are_reported_and_move_on_request(self, scenario):
         def queued(queue):
             return [run["id"] for run in scenario.node.items(f"{DEFAULT}/queues/{queue}/runs")]
@@ -87,7 +92,7 @@ class Sync(ClusterCase):
         self.assertEqual(scenario.sync(code, move=True), ({scenario.task: "unchanged"}, ""))
         self.assertEqual((queued(old), queued(scenario.queue)), ([], [run]))
 
-    @with_every_app
+    @in_every_sdk
     def test_a_former_name_stops_firing_until_a_rollback_and_its_jobs_are_done(self, scenario):
         former = scenario.task
         name = unique()
