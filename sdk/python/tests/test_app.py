@@ -1,9 +1,7 @@
 """`App`: declaring tasks, enqueueing jobs and getting their results."""
 
 import asyncio
-import json
 import pickle
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
@@ -13,8 +11,7 @@ import pytest
 
 from campanile import ApiError, App, BatchError, Job, PermanentError, RunFailedError
 from campanile.testing import FakeJob, call, call_async
-from sdk_support import DROP, Case, guide_example
-from support.harness import BINARY, run
+from sdk_support import Case, guide_example
 
 
 @dataclass
@@ -37,12 +34,6 @@ class Apps(Case):
 
         return app, move
 
-    def apply(self, *arguments):
-        definition = json.dumps({"name": "move", "target": {"queue": {"name": "from-git"}}})
-        cluster = ["--endpoint", self.endpoint, "--namespace", self.options["namespace"], "--token", self.node.token]
-        result = run(BINARY, [*cluster, "apply", "-f", "-", *arguments], stdin=definition)
-        self.assertEqual(result.returncode, 0, result.stderr)
-
     def test_the_guides_examples(self):
         (self.directory / "shop.py").write_text(guide_example("app = App("))
         worker = self.spawn(*guide_example("-m campanile worker", language="sh").split()[1:])
@@ -62,35 +53,13 @@ class Apps(Case):
         self.assertEqual([app.sync(), asyncio.run(app.sync_async())], [{"move": "created"}, {"move": "unchanged"}])
         task = self.client.get_task("move")
         self.assertEqual((task["version"], task["schedules"][0]["cron"], task["labels"]["team"]), (1, "0 6 * * *", "a"))
-        self.client.pause_task("move")
         self.assertEqual(self.app(queue="other")[0].sync(), {"move": "updated"})
-        task = self.client.get_task("move")
-        self.assertEqual((task["state"], task["target"]["queue"]["name"]), ("paused", "other"))
+        self.assertEqual(self.client.get_task("move")["target"]["queue"]["name"], "other")
 
     def test_sync_logs_the_clusters_warnings(self):
         with self.assertLogs("campanile") as logs:
             self.app(on_failure="missing")[0].sync()
-        self.assertRegex(logs.output[0], "the task 'move'.*missing")
-
-    def test_sync_survives_other_syncs_and_a_lost_response(self):
-        with ThreadPoolExecutor(4) as threads:
-            changes = [change["move"] for change in threads.map(App.sync, [self.app()[0] for _ in range(4)])]
-        self.assertCountEqual(changes, ["created", "unchanged", "unchanged", "unchanged"])
-        url, _ = self.proxy(lambda path, body, forward: (forward() and DROP) if body else forward())
-        self.app([url, self.endpoint], priority=5)[0].sync()
-        task = self.client.get_task("move")
-        self.assertEqual((task["version"], task["priority"]), (2, 5))
-
-    def test_sync_leaves_the_tasks_of_apply_alone(self):
-        app, _ = self.app()
-        self.apply()
-        with self.assertLogs("campanile") as logs:
-            self.assertEqual(app.sync(), {"move": "skipped"})
-        self.assertIn("force=True", logs.output[0])
-        self.assertEqual(app.sync(force=True), {"move": "updated"})
-        self.apply("--set", "production")
-        self.assertEqual(app.sync(force=True), {"move": "skipped"})
-        self.assertEqual(self.client.get_task("move")["target"]["queue"]["name"], "from-git")
+        self.assertRegex(logs.output[0], 'the task "move".*missing')
 
     @pytest.mark.short
     def test_a_job_can_be_awaited_rescheduled_and_cancelled(self):

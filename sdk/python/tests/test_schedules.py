@@ -168,7 +168,7 @@ class Schedules(Case):
         without, _ = self.app(name="other")
         with self.assertLogs("campanile") as logs:
             without.sync(removed="prune")
-        self.assertIn("prunes it once no schedule report/schedules/… triggers it", logs.output[0])
+        self.assertIn("the schedules report/schedules/…, which trigger it", logs.output[0])
 
         app, renamed = self.app(name="summary", former_names=["report"])
         app.sync(removed="prune")

@@ -7,8 +7,9 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, TypedDict, Unpack, overload
 
+from . import types
 from ._client import AsyncClient, Client
-from ._definition import APP_LABEL, HandlerOptions, definition, queue_of
+from ._definition import HandlerOptions, definition, queue_of
 from ._enqueue_call import EnqueueCall
 from ._function import check_changed
 from ._job import Job
@@ -17,7 +18,7 @@ from ._middleware import Middleware, checked_middleware
 from ._outbox import BaseOutbox
 from ._relay import Relay
 from ._settings import ClientOptions, Endpoints
-from ._sync import NAME_LABEL, Change, Removed, Sync
+from ._sync import Change, Removed, app_task, check_removed, run_sync
 from ._task import Task
 from ._times import Seconds
 from ._worker import Worker
@@ -129,9 +130,6 @@ class App:
         if durable not in (False, None):
             fields["durable"] = _durable_field(durable)
         check_changed("durable" in fields, changed)
-        fields["labels"] = {**fields.get("labels", {}), APP_LABEL: "true"}
-        if self._name:
-            fields["labels"][NAME_LABEL] = self._name
 
         def declare(function: Callable[..., Any], /) -> Task[Any, Any]:
             task: Task[Any, Any] = Task(
@@ -184,8 +182,20 @@ class App:
         It also warns of a recurring task whose function needs a payload that the task does not have. While the cluster
         answers `overloaded`, as it does until the deletion of a task of the same name ends, it waits up to 10 minutes.
         """
-        sync = Sync(self.client, self._name, force, dry_run, move, removed)
-        return sync.run(list(self._tasks.values()), {self._queue, *self.queues})
+        check_removed(removed, self._name, self._tasks)
+        for task in self._tasks.values():
+            task._warn_of_missing_payload()
+        request: types.SyncRequest = {
+            "tasks": [app_task(task) for task in self._tasks.values()],
+            "queues": [self._queue],
+            "force": force,
+            "dry_run": dry_run,
+            "move_runs": move,
+            "removed": removed,
+        }
+        if self._name:
+            request["app"] = self._name
+        return run_sync(self.client, request)
 
     async def sync_async(
         self, *, force: bool = False, dry_run: bool = False, move: bool = False, removed: Removed = "keep"

@@ -22,6 +22,8 @@ APP_HEADER = "campanile-app"
 _SLOW_OPERATIONS = {"add_node", "remove_node", "transfer_leader", "read_dump", "delete_namespace"}
 _SLOW_SECONDS = 60.0
 _SECONDS_PER_LINE = 0.002
+_SECONDS_PER_SYNCED_TASK = 0.05
+_MOVE_SECONDS = 600.0
 _BATCHES = {"create_batch", "trigger_batch", "send_events"}
 _TRACE_HEADERS = ("traceparent", "tracestate")
 _TASK_ID = re.compile(r"t(0|[1-9][0-9]{0,19})")
@@ -109,6 +111,8 @@ def build_call(
     call = Call(method, target, sent, content, is_read, is_repeatable, expects, reports_refusals)
     if operation in _SLOW_OPERATIONS:
         call.wait = _SLOW_SECONDS
+    elif operation == "sync_tasks":
+        call.wait = _sync_seconds(fields)
     elif content and media_type == NDJSON:
         call.wait = content.count(b"\n") * _SECONDS_PER_LINE
     elif wait := parameters.get("wait") or (operation == "claim" and fields.get("wait")):
@@ -171,6 +175,12 @@ def _is_repeatable(
             return _is_task_id(str(segments[-1]))
         case "never":
             return False
+
+
+def _sync_seconds(request: Mapping[str, Any]) -> float:
+    """The request does not show how many runs a sync will move."""
+    least = _MOVE_SECONDS if request.get("move_runs") else _SLOW_SECONDS
+    return least + len(request.get("tasks", ())) * _SECONDS_PER_SYNCED_TASK
 
 
 def _is_task_id(name: str) -> bool:

@@ -29,6 +29,7 @@ class Client(Operations):
     - `reason`: goes to the audit log and a task's history, by default CAMPANILE_REASON.
     - `timeout`: the time for one call with all its retries, by default 30 s. It grows by a long poll's `wait`, by 60 s
       for a membership change, a dump page or a namespace's deletion, and by 2 s for each 1,000 lines of a batch.
+      For a sync it grows by 60 s, or by 10 minutes if it moves runs, and by 50 ms for each task.
 
     Each operation of the HTTP API is a method, named by its OpenAPI id. It takes the path's names, the body, and then
     parameters and `headers` as keywords, with `from_` for `from`. Requests and responses are dictionaries, with their

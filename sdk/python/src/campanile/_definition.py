@@ -7,9 +7,6 @@ from . import types
 from ._log import log
 from ._times import Duration, Time
 
-APP_LABEL = "campanile/app"
-"""Marks the tasks that `sync` may replace."""
-
 
 class HandlerOptions(types.TaskFields, total=False):
     """The fields of a task's definition, and short forms of a queue as its target and of recurring schedules."""
@@ -81,9 +78,6 @@ def warn_of_lost_work(name: str, fields: Mapping[str, Any], written: types.TaskW
     """Logs what a write has cost, because few programs read its response."""
     schedules = fields.get("schedules")
     is_one_time = schedules and all(schedule.keys() & {"at", "delay"} for schedule in schedules)
-    if written["change"] == "unchanged" and APP_LABEL in (fields.get("labels") or {}):
-        # Each deploy writes an app's tasks again.
-        return written
     advice = "To run a job at a later time, use trigger(name, payload, delay=…) or at=…"
     if is_one_time and written["change"] != "created" and written["state"] == "finished":
         log.warning("the one-time task %r has already fired, and this write does not run it again. %s", name, advice)
