@@ -249,7 +249,10 @@ impl Client {
         request: &campanile_model::api::SyncRequest,
     ) -> Result<campanile_model::api::Synced> {
         let target = self.namespace_path().literal("/tasks:sync").finish();
-        self.send(Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?).await?.json()
+        let call = Call::new(Method::POST, target, Idempotency::Idempotent).json(request)?;
+        // The node answers when it has written all tasks, and moved all runs.
+        let minutes = if request.move_runs { 10 } else { 1 };
+        self.send(call.long_poll(std::time::Duration::from_mins(minutes))).await?.json()
     }
 
     /// Pauses a task. With `version`, only if the task is at that version.

@@ -65,13 +65,22 @@ pub(super) async fn run(producer: &Producer, tasks: &[Declared], options: SyncOp
         removed: options.removed,
     };
     let give_up_at = tokio::time::Instant::now() + OVERLOADED_WAIT;
+    let mut is_waiting = false;
     let synced = loop {
         match producer.client.sync_tasks(&request).await {
             Err(error)
                 if error.code() == Some(Code::Overloaded.as_str()) && tokio::time::Instant::now() < give_up_at =>
             {
-                tracing::warn!(app = producer.app, "sync waits for the cluster: {error}");
+                if !is_waiting {
+                    tracing::warn!(app = producer.app, "sync waits up to 10 minutes for the cluster: {error}");
+                }
+                is_waiting = true;
                 tokio::time::sleep(OVERLOADED_PAUSE).await;
+            }
+            Err(error)
+                if [Code::NotFound, Code::MethodNotAllowed].iter().any(|code| error.code() == Some(code.as_str())) =>
+            {
+                return Err(error.with_note("a sync needs nodes of 0.7 or later, so upgrade them first"));
             }
             result => break result?,
         }

@@ -7,11 +7,12 @@ mod declared;
 mod removed;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use campanile_model::api::{AppTask, PauseView, Removed, SyncRequest, Synced, SyncedTask, Warning};
 use campanile_model::{
-    APP_LABEL, APP_NAME_LABEL, Code, Level, PauseTask, Rejection, Right, SET_LABEL, TaskName, TaskSpec, TaskState,
-    TaskStatus, Timestamp, limits,
+    APP_LABEL, APP_NAME_LABEL, Code, Level, PauseTask, Rejection, Right, SET_LABEL, TaskId, TaskName, TaskSpec,
+    TaskState, TaskStatus, Timestamp, limits,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -40,7 +41,7 @@ impl Service {
         let names = distinct_names(&tasks)?;
         let mut left = self.read_app_tasks(tasks, request.app.clone()).await?;
         request.queues.extend(left.iter().filter_map(|task| task.definition.spec().target.queue()));
-        let sync = Syncer { service: self, by, namespace, request, names };
+        let sync = Syncer { service: self, by, namespace, request, names, rolled_back: Mutex::default() };
 
         let mut changes = BTreeMap::new();
         let mut warnings = Vec::new();
@@ -102,6 +103,8 @@ struct Syncer<'a> {
     request: SyncRequest,
     /// The names in the code, with the former ones.
     names: BTreeSet<String>,
+    /// The newer names that the rollback of a rename has paused and reported.
+    rolled_back: Mutex<BTreeSet<TaskId>>,
 }
 
 impl Syncer<'_> {

@@ -1,5 +1,7 @@
 //! Reports, pauses or deletes the tasks that have left an app's code. It must never delete one that still has work.
 
+use std::sync::PoisonError;
+
 use campanile_model::api::{Removed, Warning};
 use campanile_model::{APP_LABEL, APP_NAME_LABEL, Code, DeleteTask, SCHEDULE_LABEL, TaskState, TaskStatus, limits};
 use campanile_store::{TaskQuery, View};
@@ -16,7 +18,9 @@ impl Syncer<'_> {
         let labels = vec![(APP_LABEL.to_owned(), "true".to_owned())];
         let mut warnings = Vec::new();
         for task in self.list(TaskQuery { labels, ..TaskQuery::default() }).await? {
-            if task.name.is_empty() || self.names.contains(&task.name) {
+            let is_rolled_back = self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner).contains(&task.id);
+            let is_done = is_rolled_back && self.request.removed != Removed::Prune;
+            if task.name.is_empty() || self.names.contains(&task.name) || is_done {
                 continue;
             }
             let mut attempts = 0;
@@ -37,6 +41,7 @@ impl Syncer<'_> {
         let newer = self.find(name).await?.filter(|newer| is_firing(newer) && self.objection(newer, false).is_none());
         let Some(mut newer) = newer else { return Ok(None) };
         self.pause(&mut newer).await?;
+        self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner).insert(newer.state.id);
         let message =
             format!("the task {name:?}, formerly {:?}, is no longer in the code, and sync pauses it", task.state.name);
         Ok(Some(Warning::new(REMOVED, message)))
