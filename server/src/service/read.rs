@@ -12,6 +12,7 @@ use crate::error::{ServiceError, ServiceResult};
 
 /// Whether a read must see every write acknowledged before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {
     #[default]

@@ -164,7 +164,37 @@ pub struct Empty {}
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ReadParams {
+    /// `stale` reads this node's local state, which may lag behind the leader
+    #[serde(default)]
+    pub consistency: Consistency,
+}
+
+/// The query of a list whose page size is fixed.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub struct PageTokenParams {
+    pub page_token: Option<String>,
+}
+
+/// The query of a list without filters.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub struct PageParams {
+    pub limit: Option<usize>,
+    pub page_token: Option<String>,
+}
+
+/// The query of a list without filters that may be read stale.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub struct PageReadParams {
+    pub limit: Option<usize>,
+    pub page_token: Option<String>,
     #[serde(default)]
     pub consistency: Consistency,
 }

@@ -30,8 +30,7 @@ pub async fn whoami(
 
 /// Lists all tokens by name. Their secrets are not stored, so they are never returned.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_TOKENS.route, operation_id = op::LIST_TOKENS.name, tag = "access",
-    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<TokenView>))))]
+    params(ReadParams), responses((status = 200, body = Page<TokenView>))))]
 pub async fn list_tokens(
     State(api): State<Api>,
     caller: Principal,
@@ -56,9 +55,7 @@ pub async fn create_token(
 
 /// Reads a token.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_TOKEN.route, operation_id = op::GET_TOKEN.name, tag = "access",
-    params(("name" = String, Path, description = "Token name"),
-        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = TokenView), (status = 404, body = Problem))))]
+    params(ReadParams), responses((status = 200, body = TokenView), (status = 404, body = Problem))))]
 pub async fn get_token(
     State(api): State<Api>,
     caller: Principal,
@@ -70,7 +67,6 @@ pub async fn get_token(
 
 /// Revokes a token. After the response, no write with this token succeeds.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REVOKE_TOKEN.route, operation_id = op::REVOKE_TOKEN.name, tag = "access",
-    params(("name" = String, Path, description = "Token name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn revoke_token(
     State(api): State<Api>,
@@ -85,13 +81,15 @@ pub async fn revoke_token(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct MadeByParams {
+    /// The creator, as named in the audit log, such as `token:ci`
     made_by: String,
 }
 
 /// Revokes the tokens that a caller created, and the tokens created with those.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REVOKE_TOKENS_MADE_BY.route, operation_id = op::REVOKE_TOKENS_MADE_BY.name, tag = "access",
-    params(("made_by" = String, Query, description = "The creator, as named in the audit log, such as `token:ci`")),
+    params(MadeByParams),
     responses((status = 200, description = "The tokens that were revoked", body = Page<TokenView>))))]
 pub async fn revoke_tokens_made_by(
     State(api): State<Api>,
@@ -106,7 +104,6 @@ pub async fn revoke_tokens_made_by(
 /// Replaces the secret of a token from the nodes' token files. Only this response contains the new secret. The old
 /// secret stops working on every node.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLACE_FILE_TOKEN.route, operation_id = op::REPLACE_FILE_TOKEN.name, tag = "access",
-    params(("name" = String, Path, description = "The token's name in the `--tokens` file")),
     responses((status = 200, body = TokenCreated), (status = 404, body = Problem))))]
 pub async fn replace_file_token(
     State(api): State<Api>,
@@ -120,8 +117,7 @@ pub async fn replace_file_token(
 
 /// Lists all roles with their permissions.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_ROLES.route, operation_id = op::LIST_ROLES.name, tag = "access",
-    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<RoleView>))))]
+    params(ReadParams), responses((status = 200, body = Page<RoleView>))))]
 pub async fn list_roles(
     State(api): State<Api>,
     caller: Principal,
@@ -133,7 +129,6 @@ pub async fn list_roles(
 
 /// Creates a role or replaces its permissions. The change applies at once to every caller with the role.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_ROLE.route, operation_id = op::PUT_ROLE.name, tag = "access", request_body = RoleBody,
-    params(("name" = String, Path, description = "Role name")),
     responses((status = 200, body = RoleView))))]
 pub async fn put_role(
     State(api): State<Api>,
@@ -147,7 +142,6 @@ pub async fn put_role(
 
 /// Deletes a role that no token has.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_ROLE.route, operation_id = op::DELETE_ROLE.name, tag = "access",
-    params(("name" = String, Path, description = "Role name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "A token still has the role", body = Problem))))]
 pub async fn delete_role(
@@ -163,32 +157,31 @@ pub async fn delete_role(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct AuditParams {
+    /// The actor, such as `token:ci`
     by: Option<String>,
+    /// The namespace of the action
     namespace: Option<String>,
+    /// The resource: the name of a task, queue or token, or the id of a run
     to: Option<String>,
+    /// At or after this time
     after: Option<Timestamp>,
+    /// Before this time
     before: Option<Timestamp>,
+    /// Only denied requests
     #[serde(default)]
     refused: bool,
     limit: Option<usize>,
     page_token: Option<String>,
+    /// `stale` reads this node's local state, which may lag behind the leader
     #[serde(default)]
     consistency: Consistency,
 }
 
 /// Lists the audit log, newest first: who did what, and which requests were denied.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_AUDIT.route, operation_id = op::LIST_AUDIT.name, tag = "access",
-    params(("by" = Option<String>, Query, description = "The actor, such as `token:ci`"),
-        ("namespace" = Option<String>, Query, description = "The namespace of the action"),
-        ("to" = Option<String>, Query, description = "The resource: the name of a task, queue or token, or the id of a run"),
-        ("after" = Option<String>, Query, description = "At or after this time"),
-        ("before" = Option<String>, Query, description = "Before this time"),
-        ("refused" = Option<bool>, Query, description = "Only denied requests"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
-        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = AuditPage))))]
+    params(AuditParams), responses((status = 200, body = AuditPage))))]
 pub async fn list_audit(
     State(api): State<Api>,
     caller: Principal,

@@ -34,8 +34,7 @@ pub struct RunsParams {
 /// Lists the runs of all tasks, newest first: by when they ended or, while they are live, when they were created.
 /// With `run_label`, always by the latter. Steps and parts are left out.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::FIND_RUNS.route, operation_id = op::FIND_RUNS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("state" = Option<String>, Query, description = "One or more states, separated by commas"),
+    params(("state" = Option<String>, Query, description = "One or more states, separated by commas"),
         ("since" = Option<String>, Query, description = "At or after this time, or within this duration before now"),
         ("until" = Option<String>, Query, description = "Before this time, or more than this duration before now"),
         ("label" = Option<String>, Query, description = "key=value, a label of the run's task. If it is repeated, all must match"),
@@ -76,7 +75,10 @@ pub async fn runs(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct CountsParams {
+    /// At or after this time, or within this duration before now
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     since: Option<PastTime>,
     #[serde(default)]
     consistency: Consistency,
@@ -84,9 +86,7 @@ pub struct CountsParams {
 
 /// Counts the runs that ended in each minute of the last day, oldest first. Minutes in which none ended are left out.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::COUNT_RUNS.route, operation_id = op::COUNT_RUNS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("since" = Option<String>, Query, description = "At or after this time, or within this duration before now")),
-    responses((status = 200, body = Page<RunCounts>))))]
+    params(CountsParams), responses((status = 200, body = Page<RunCounts>))))]
 pub async fn counts(
     State(api): State<Api>,
     caller: Principal,
@@ -111,8 +111,7 @@ pub struct ForecastParams {
 
 /// Lists and counts the occurrences of active tasks that are due next.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::FORECAST.route, operation_id = op::FORECAST.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("within" = Option<String>, Query, description = "How far to look ahead, at most 7d; 6h by default"),
+    params(("within" = Option<String>, Query, description = "How far to look ahead, at most 7d; 6h by default"),
         ("label" = Option<String>, Query, description = "key=value. If it is repeated, all must match"),
         ("limit" = Option<usize>, Query, description = "Occurrences to list, 1 to 1000. All are counted")),
     responses((status = 200, body = Forecast))))]
@@ -129,7 +128,6 @@ pub async fn forecast(
 
 /// Lists the latest times in which the cluster decided nothing although a task was due, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_OUTAGES.route, operation_id = op::LIST_OUTAGES.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = Page<Outage>))))]
 pub async fn outages(
     State(api): State<Api>,

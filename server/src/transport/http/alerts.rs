@@ -14,7 +14,7 @@ use crate::transport::common::extract::{Empty, NoBody, Params, ResourcePath, Seg
 
 /// Lists all alert rules by name, each with its first alerts.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_ALERTS.route, operation_id = op::LIST_ALERTS.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<AlertRuleView>))))]
+    responses((status = 200, body = Page<AlertRuleView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -26,7 +26,6 @@ pub async fn list(
 
 /// Reads an alert rule, with all its alerts that are firing.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_ALERT.route, operation_id = op::GET_ALERT.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -40,7 +39,6 @@ pub async fn get(
 
 /// Creates or replaces an alert rule.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_ALERT.route, operation_id = op::PUT_ALERT.name, tag = "alerts", request_body = AlertSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
@@ -56,7 +54,6 @@ pub async fn put(
 
 /// Deletes an alert rule with its alerts. No notification is sent for them.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_ALERT.route, operation_id = op::DELETE_ALERT.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
@@ -72,7 +69,6 @@ pub async fn delete(
 
 /// Silences an alert rule. An alert that fires meanwhile is announced when the silence ends, if it is still firing.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SILENCE_ALERT.route, operation_id = op::SILENCE_ALERT.name, tag = "alerts", request_body = Silence,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn silence(
     State(api): State<Api>,
@@ -88,7 +84,6 @@ pub async fn silence(
 
 /// Ends the silence of an alert rule.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::UNSILENCE_ALERT.route, operation_id = op::UNSILENCE_ALERT.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 200, body = AlertRuleView), (status = 404, body = Problem))))]
 pub async fn unsilence(
     State(api): State<Api>,
@@ -103,7 +98,6 @@ pub async fn unsilence(
 
 /// Sends a test notification to the rule's receiver, and answers with the result.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::TEST_ALERT.route, operation_id = op::TEST_ALERT.name, tag = "alerts",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Alert rule")),
     responses((status = 200, body = AlertTest), (status = 404, body = Problem))))]
 pub async fn test(
     State(api): State<Api>,

@@ -17,7 +17,6 @@ use crate::transport::common::extract::{
 
 /// Lists a task's latest backfills, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_BACKFILLS.route, operation_id = op::LIST_BACKFILLS.name, tag = "backfills",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = Page<BackfillView>), (status = 404, body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
@@ -31,8 +30,7 @@ pub async fn list(
 
 /// Starts runs for a task's past occurrences, oldest first and at a limited rate.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::START_BACKFILL.route, operation_id = op::START_BACKFILL.name, tag = "backfills", request_body = BackfillRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = BackfillView), (status = 404, body = Problem),
         (status = 409, description = "The task already has a running backfill", body = Problem))))]
 pub async fn start(
@@ -53,7 +51,6 @@ pub async fn start(
 
 /// Lists the occurrences that a backfill would run, without starting it.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PREVIEW_BACKFILL.route, operation_id = op::PREVIEW_BACKFILL.name, tag = "backfills", request_body = BackfillRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = BackfillPreview), (status = 404, body = Problem))))]
 pub async fn preview(
     State(api): State<Api>,
@@ -74,8 +71,6 @@ pub struct BackfillPath {
 
 /// Stops a backfill from starting more runs. Those that have started continue.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_BACKFILL.route, operation_id = op::CANCEL_BACKFILL.name, tag = "backfills",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("backfill" = u32, Path, description = "Backfill id")),
     responses((status = 200, body = BackfillView), (status = 404, body = Problem))))]
 pub async fn cancel(
     State(api): State<Api>,

@@ -29,16 +29,18 @@ const NDJSON: &str = "application/x-ndjson";
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct BatchParams {
+    /// `create`; `upsert`, which updates existing tasks too; or `dry_run`, which reports what `upsert` would do
     #[serde(default)]
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     mode: crate::service::BatchMode,
 }
 
 /// Writes one task per line. By default, a line is rejected if its name is taken.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CREATE_BATCH.route, operation_id = op::CREATE_BATCH.name, tag = "tasks",
     request_body(content = String, content_type = "application/x-ndjson", description = "One definition per line, with an optional name"),
-    params(("ns" = String, Path, description = "Namespace"),
-        ("mode" = Option<String>, Query, description = "`create`; `upsert`, which updates existing tasks too; or `dry_run`, which reports what `upsert` would do"),
+    params(BatchParams,
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the batch safe to retry for 10 minutes: accepted lines are not applied again")),
     responses((status = 200, body = BatchLine, content_type = "application/x-ndjson", description = "One result per line, in order"))))]
 pub async fn post(
@@ -65,7 +67,6 @@ pub async fn post(
 
 /// Deletes up to 10,000 tasks. With `cancel_runs`, none of their runs starts while those of the others are cancelled.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::DELETE_TASKS.route, operation_id = op::DELETE_TASKS.name, tag = "tasks", request_body = campanile_model::api::DeleteTasks,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = DeletedTasks))))]
 pub async fn delete(
     State(api): State<Api>,
@@ -82,7 +83,6 @@ pub async fn delete(
 /// Makes the namespace's tasks match an app's code. It also needs the permission `read`. Several callers may sync at
 /// once, and a sync that has failed halfway is completed by its repeat.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SYNC_TASKS.route, operation_id = op::SYNC_TASKS.name, tag = "tasks", request_body = campanile_model::api::SyncRequest,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = Synced))))]
 pub async fn sync(
     State(api): State<Api>,

@@ -27,7 +27,6 @@ pub async fn list(
 
 /// Reads a broker.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_BROKER.route, operation_id = op::GET_BROKER.name, tag = "brokers",
-    params(("name" = String, Path, description = "Broker")),
     responses((status = 200, body = BrokerView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -40,7 +39,6 @@ pub async fn get(
 
 /// Creates or replaces a broker. Its sources connect again.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_BROKER.route, operation_id = op::PUT_BROKER.name, tag = "brokers", request_body = BrokerSpec,
-    params(("name" = String, Path, description = "Broker")),
     responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
@@ -55,7 +53,6 @@ pub async fn put(
 
 /// Deletes a broker that no source reads from. Runs that publish to it fail from then on.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_BROKER.route, operation_id = op::DELETE_BROKER.name, tag = "brokers",
-    params(("name" = String, Path, description = "Broker")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "A source reads from the broker", body = Problem))))]
 pub async fn delete(
@@ -71,7 +68,7 @@ pub async fn delete(
 
 /// Lists all sources of a namespace by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_SOURCES.route, operation_id = op::LIST_SOURCES.name, tag = "brokers",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<SourceView>))))]
+    responses((status = 200, body = Page<SourceView>))))]
 pub async fn list_sources(
     State(api): State<Api>,
     caller: Principal,
@@ -83,7 +80,6 @@ pub async fn list_sources(
 
 /// Reads a source with its position, its lag and its rejected messages.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_SOURCE.route, operation_id = op::GET_SOURCE.name, tag = "brokers",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 200, body = SourceView), (status = 404, body = Problem))))]
 pub async fn get_source(
     State(api): State<Api>,
@@ -97,7 +93,6 @@ pub async fn get_source(
 
 /// Creates or replaces a source. The response warns if it loses its position.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_SOURCE.route, operation_id = op::PUT_SOURCE.name, tag = "brokers", request_body = SourceSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put_source(
     State(api): State<Api>,
@@ -116,7 +111,6 @@ pub async fn put_source(
 
 /// Has a source go on at another place in its stream or topic.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SEEK_SOURCE.route, operation_id = op::SEEK_SOURCE.name, tag = "brokers", request_body = SourceSeek,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 200, body = Written), (status = 404, body = Problem))))]
 pub async fn seek_source(
     State(api): State<Api>,
@@ -131,7 +125,6 @@ pub async fn seek_source(
 
 /// Deletes a source with its position, its session at the broker, and the rejected messages that it keeps.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_SOURCE.route, operation_id = op::DELETE_SOURCE.name, tag = "brokers",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete_source(
     State(api): State<Api>,

@@ -17,25 +17,33 @@ use crate::transport::common::extract::{
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ListParams {
     limit: Option<usize>,
     page_token: Option<String>,
     #[serde(default)]
     consistency: Consistency,
+    /// `titles` adds the names of the days
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     include: Option<Extra>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct GetParams {
     #[serde(default)]
     consistency: Consistency,
+    /// `titles` adds the names of the days
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     include: Option<Extra>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct PutParams {
+    /// Answers with the change and the warnings, and writes nothing
     #[serde(default)]
     dry_run: bool,
 }
@@ -56,11 +64,7 @@ fn with_extra(mut calendar: CalendarView, extra: Option<Extra>) -> CalendarView 
 
 /// Lists calendars by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_CALENDARS.route, operation_id = op::LIST_CALENDARS.name, tag = "calendars",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page"),
-        ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
-    responses((status = 200, body = Page<CalendarView>))))]
+    params(ListParams), responses((status = 200, body = Page<CalendarView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -77,9 +81,7 @@ pub async fn list(
 
 /// Reads a calendar.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_CALENDAR.route, operation_id = op::GET_CALENDAR.name, tag = "calendars",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
-        ("include" = Option<String>, Query, description = "`titles` adds the names of the days")),
-    responses((status = 200, body = CalendarView), (status = 404, body = Problem))))]
+    params(GetParams), responses((status = 200, body = CalendarView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -92,9 +94,7 @@ pub async fn get(
 
 /// Creates or replaces a calendar. After the response, every occurrence is decided by the new definition.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_CALENDAR.route, operation_id = op::PUT_CALENDAR.name, tag = "calendars", request_body = CalendarSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar"),
-        ("dry_run" = Option<bool>, Query, description = "Answers with the change and the warnings, and writes nothing")),
-    responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten))))]
+    params(PutParams), responses((status = 201, body = CalendarWritten), (status = 200, body = CalendarWritten))))]
 pub async fn put(
     State(api): State<Api>,
     caller: Principal,
@@ -114,7 +114,6 @@ pub async fn put(
 
 /// Deletes a calendar that no task uses.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_CALENDAR.route, operation_id = op::DELETE_CALENDAR.name, tag = "calendars",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Calendar")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "A task uses the calendar", body = Problem))))]
 pub async fn delete(

@@ -30,7 +30,6 @@ const STREAM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Sends events, in the binary, structured or batch mode of CloudEvents. A bad event of a batch is refused alone.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SEND_EVENTS.route, operation_id = op::SEND_EVENTS.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace")),
     // The Python generator writes invalid code for a body with several media types.
     request_body(content = Vec<CloudEvent>, content_type = "application/cloudevents-batch+json",
         description = "A batch. A single event is also accepted, as `application/cloudevents+json` or with `ce-` headers"),
@@ -92,11 +91,16 @@ fn attributes(headers: &HeaderMap) -> impl Iterator<Item = Result<(String, Strin
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ListParams {
+    /// Only this type, which may end in `.*`
     #[serde(rename = "type")]
     kind: Option<String>,
+    /// Only this source
     source: Option<String>,
+    /// Start with the event of this number: 0, or `next` of the previous page. A stream starts now by default
     from: Option<u64>,
+    /// With `from`: how long to wait for the first event, up to 30 s
     #[serde(default)]
     wait: Millis,
     limit: Option<usize>,
@@ -106,13 +110,7 @@ pub struct ListParams {
 /// Lists the events of the namespace's window, newest first. With `from` it lists them oldest first, and with `Accept:
 /// text/event-stream` it streams them.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_EVENTS.route, operation_id = op::LIST_EVENTS.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("type" = Option<String>, Query, description = "Only this type, which may end in `.*`"),
-        ("source" = Option<String>, Query, description = "Only this source"),
-        ("from" = Option<u64>, Query, description = "Start with the event of this number: 0, or `next` of the previous page. A stream starts now by default"),
-        ("wait" = Option<String>, Query, description = "With `from`: how long to wait for the first event, up to 30 s"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    params(ListParams),
     responses((status = 200, body = CloudEventPage),
         (status = 410, description = "`from` is ahead of the namespace's events", body = Problem))))]
 pub async fn list(

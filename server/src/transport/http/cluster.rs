@@ -56,7 +56,7 @@ pub async fn add(
 }
 
 /// Removes a node. Its id is never used again.
-#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REMOVE_NODE.route, operation_id = op::REMOVE_NODE.name, tag = "cluster", params(("id" = u64, Path, description = "Node id")),
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::REMOVE_NODE.route, operation_id = op::REMOVE_NODE.name, tag = "cluster",
     responses((status = 200, body = ClusterView))))]
 pub async fn remove(
     State(api): State<Api>,

@@ -27,15 +27,16 @@ pub async fn open(
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct PageParams {
+    /// The cursor at the end of the previous page, in URL-safe base64
     #[serde(default)]
     page_token: String,
 }
 
 /// Reads a page of a dump, in the binary format of backups.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::READ_DUMP.route, operation_id = op::READ_DUMP.name, tag = "cluster",
-    params(("id" = String, Path, description = "Dump"),
-        ("page_token" = Option<String>, Query, description = "The cursor at the end of the previous page, in URL-safe base64")),
+    params(PageParams),
     responses((status = 200, description = "The page", content_type = "application/octet-stream"), (status = 404, body = Problem))))]
 pub async fn read(
     State(api): State<Api>,
@@ -49,7 +50,6 @@ pub async fn read(
 
 /// Closes a dump.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::CLOSE_DUMP.route, operation_id = op::CLOSE_DUMP.name, tag = "cluster",
-    params(("id" = String, Path, description = "Dump")),
     responses((status = 204, description = "Closed"), (status = 404, body = Problem))))]
 pub async fn close(
     State(api): State<Api>,

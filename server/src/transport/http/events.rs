@@ -21,21 +21,22 @@ use crate::transport::common::subscribers::{KEEP_ALIVE, SubscriberSlot};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct EventParams {
+    /// Start after this event id or log index; by default, start now. `Last-Event-ID` does the same
     after: Option<EventId>,
+    /// Only events of this task, by name or id
     task: Option<String>,
+    /// Only events in which a run entered this state
     state: Option<RunState>,
+    /// How long to wait for the first event, up to 30 s; no wait by default
     #[serde(default)]
     wait: Millis,
 }
 
 /// Returns the next page of run events, or streams them with `Accept: text/event-stream`.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::RUN_EVENTS.route, operation_id = op::RUN_EVENTS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("after" = Option<String>, Query, description = "Start after this event id or log index; by default, start now. `Last-Event-ID` does the same"),
-        ("task" = Option<String>, Query, description = "Only events of this task, by name or id"),
-        ("state" = Option<String>, Query, description = "Only events in which a run entered this state"),
-        ("wait" = Option<String>, Query, description = "How long to wait for the first event, up to 30 s; no wait by default")),
+    params(EventParams),
     responses((status = 200, body = RunEventPage),
         (status = 410, description = "The node no longer has these events, or the position is ahead of the cluster", body = campanile_model::api::Problem))))]
 pub async fn follow(

@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer};
 use crate::service::ServiceError;
 use crate::transport::common::extract::Params;
 
-/// Like [`Params`], for a query that may also have several `label` parameters.
+/// Like [`Params`], for a query that may also have several `label` parameters. `T` has no field for them, so the
+/// handler's OpenAPI attribute lists the whole query.
 pub struct Labelled<T>(pub T, pub Vec<(String, String)>);
 
 /// Like [`Labelled`], for a query that may also have several `run_label` parameters.

@@ -16,7 +16,6 @@ use crate::transport::common::extract::{Params, ReadParams, ResourcePath, Segmen
 
 /// Lists the versions that a task's history keeps, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_VERSIONS.route, operation_id = op::LIST_VERSIONS.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = Page<VersionInfo>), (status = 404, body = Problem))))]
 pub async fn versions(
     State(api): State<Api>,
@@ -37,8 +36,6 @@ pub struct VersionPath {
 
 /// Reads a version of a task, with its definition.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_VERSION.route, operation_id = op::GET_VERSION.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("version" = u32, Path, description = "Version number")),
     responses((status = 200, body = VersionView), (status = 404, body = Problem))))]
 pub async fn version(
     State(api): State<Api>,
@@ -51,15 +48,16 @@ pub async fn version(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct RollbackParams {
+    /// Report what it would do, and change nothing
     #[serde(default)]
     dry_run: bool,
 }
 
 /// Writes an earlier version's definition as a new version. Nothing is written if it equals the current one.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ROLLBACK_TASK.route, operation_id = op::ROLLBACK_TASK.name, tag = "tasks", request_body = RollbackRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("dry_run" = Option<bool>, Query, description = "Report what it would do, and change nothing"),
+    params(RollbackParams,
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten), (status = 404, body = Problem),
         (status = 412, description = "The task is at another version", body = Problem))))]
@@ -80,7 +78,6 @@ pub async fn rollback(
 
 /// Lists a task's latest pauses, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_PAUSES.route, operation_id = op::LIST_PAUSES.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = Page<PauseView>), (status = 404, body = Problem))))]
 pub async fn pauses(
     State(api): State<Api>,

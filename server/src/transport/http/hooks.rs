@@ -22,7 +22,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists all hooks by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_HOOKS.route, operation_id = op::LIST_HOOKS.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<HookView>))))]
+    responses((status = 200, body = Page<HookView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -34,7 +34,6 @@ pub async fn list(
 
 /// Reads a hook, with what became of its requests.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_HOOK.route, operation_id = op::GET_HOOK.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     responses((status = 200, body = HookView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -48,7 +47,6 @@ pub async fn get(
 
 /// Creates or replaces a hook. A `POST` to the same path needs no token, and becomes an event if its signature holds.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_HOOK.route, operation_id = op::PUT_HOOK.name, tag = "events", request_body = HookSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
@@ -64,7 +62,6 @@ pub async fn put(
 
 /// Deletes a hook.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_HOOK.route, operation_id = op::DELETE_HOOK.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,
@@ -81,7 +78,6 @@ pub async fn delete(
 /// Receives a signed webhook. The query is ignored, because senders may add their own. A hook for Slack
 /// answers 200 with text instead.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RECEIVE_HOOK.route, operation_id = op::RECEIVE_HOOK.name, tag = "events", security(()),
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Hook")),
     request_body(content = Object, description = "The event's data, signed as the hook's scheme requires"),
     responses((status = 202, body = EventResults), (status = 404, body = Problem),
         (status = 401, description = "The signature is missing, wrong or too old", body = Problem))))]

@@ -30,14 +30,15 @@ use crate::transport::common::requests::change_runs;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct TriggerParams {
+    /// How long to wait for the run to end, at most 60s
     wait: Option<Millis>,
 }
 
 /// Starts a run of a task, now or after a delay, even if the task is paused.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::TRIGGER_TASK.route, operation_id = op::TRIGGER_TASK.name, tag = "tasks", request_body = Option<JobRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("wait" = Option<String>, Query, description = "How long to wait for the run to end, at most 60s"),
+    params(TriggerParams,
         ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes"),
         ("Idempotency-TTL" = Option<String>, Header, description = "How long the key is remembered instead, at most 30d")),
     responses((status = 202, body = Triggered))))]
@@ -65,8 +66,7 @@ pub async fn trigger(
 /// Submits one job per line, in order. A line that is rejected does not affect the others.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::TRIGGER_BATCH.route, operation_id = op::TRIGGER_BATCH.name, tag = "tasks",
     request_body(content = String, content_type = "application/x-ndjson", description = "One body of a trigger per line, each with its own `key`"),
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id, or `-` if each line has a `task`"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Gives each line without a `key` one, from its line number"),
+    params(("Idempotency-Key" = Option<String>, Header, description = "Gives each line without a `key` one, from its line number"),
         ("Idempotency-TTL" = Option<String>, Header, description = "How long the keys are remembered: 10m by default, at most 30d")),
     responses((status = 200, body = JobLine, content_type = "application/x-ndjson", description = "One result per line, in order"))))]
 pub async fn trigger_batch(
@@ -159,7 +159,6 @@ fn result_line(line: usize, result: Result<Triggered, Rejection>) -> JobLine {
 
 /// Changes when a delayed job is due.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESCHEDULE_RUN.route, operation_id = op::RESCHEDULE_RUN.name, tag = "runs", request_body = RescheduleRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run is already due, or has finished", body = campanile_model::api::Problem))))]
 pub async fn reschedule(
@@ -174,7 +173,6 @@ pub async fn reschedule(
 
 /// Cancels the runs that match a filter, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_RUNS.route, operation_id = op::CANCEL_RUNS.name, tag = "runs", request_body = RunSelection,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = SelectedRuns))))]
 pub async fn cancel_runs(
     State(api): State<Api>,
@@ -188,7 +186,6 @@ pub async fn cancel_runs(
 
 /// Retries the runs that match a filter, a page at a time. Those that were already retried or purged are left out.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RETRY_RUNS.route, operation_id = op::RETRY_RUNS.name, tag = "runs", request_body = RunSelection,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = SelectedRuns))))]
 pub async fn retry_runs(
     State(api): State<Api>,
@@ -202,7 +199,6 @@ pub async fn retry_runs(
 
 /// Erases the data of the runs that have the given labels, and cancels the live ones, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::ERASE_RUNS.route, operation_id = op::ERASE_RUNS.name, tag = "runs", request_body = EraseRequest,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = ErasedRuns))))]
 pub async fn erase_runs(
     State(api): State<Api>,
@@ -223,7 +219,6 @@ pub async fn erase_runs(
 
 /// Moves the live runs that match a filter to the queue that their task has now, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::MOVE_RUNS.route, operation_id = op::MOVE_RUNS.name, tag = "runs", request_body = RunSelection,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = SelectedRuns))))]
 pub async fn move_runs(
     State(api): State<Api>,

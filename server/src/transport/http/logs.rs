@@ -27,21 +27,21 @@ const KEEP_ALIVE: Millis = Millis::from_secs(15);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct LogParams {
+    /// Attempt number, starting at 1; the latest by default
     attempt: Option<u32>,
+    /// The first line to return: `next` of the previous page
     #[serde(default)]
     from: u64,
+    /// How long to wait for a new line, up to 30 s; no wait by default
     #[serde(default)]
     wait: Millis,
 }
 
 /// Returns the log of a run's attempt. With `Accept: text/event-stream`, streams it until the attempt ends.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::RUN_LOGS.route, operation_id = op::RUN_LOGS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("attempt" = Option<u32>, Query, description = "Attempt number, starting at 1; the latest by default"),
-        ("from" = Option<u64>, Query, description = "The first line to return: `next` of the previous page"),
-        ("wait" = Option<String>, Query, description = "How long to wait for a new line, up to 30 s; no wait by default")),
-    responses((status = 200, body = RunLog), (status = 404, body = campanile_model::api::Problem))))]
+    params(LogParams), responses((status = 200, body = RunLog), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn read(
     State(api): State<Api>,
     caller: Principal,

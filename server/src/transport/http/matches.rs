@@ -11,12 +11,14 @@ use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{MatchQuery, Principal};
 use crate::transport::common::extract::{
-    Empty, Params, ResourcePath, Segments, json, page_position, page_size, page_token, settled,
+    Empty, PageParams, Params, ResourcePath, Segments, json, page_position, page_size, page_token, settled,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ListParams {
+    /// Only matches in this state
     state: Option<MatchState>,
     limit: Option<usize>,
     page_token: Option<String>,
@@ -34,11 +36,7 @@ fn query(path: ResourcePath, selection: MatchSelection, max: usize) -> ServiceRe
 /// Lists the events that wait to fire a task, and those that did not fire it and can be replayed. A page may be empty
 /// although another follows.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_MATCHES.route, operation_id = op::LIST_MATCHES.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("state" = Option<MatchState>, Query, description = "Only matches in this state"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<MatchView>), (status = 404, body = Problem))))]
+    params(ListParams), responses((status = 200, body = Page<MatchView>), (status = 404, body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -55,7 +53,6 @@ pub async fn list(
 
 /// Removes matches so that they never fire, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_MATCHES.route, operation_id = op::CANCEL_MATCHES.name, tag = "events", request_body = MatchSelection,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn cancel(
     State(api): State<Api>,
@@ -70,7 +67,6 @@ pub async fn cancel(
 
 /// Gives the events that did not fire a task to its current triggers, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_MATCHES.route, operation_id = op::REPLAY_MATCHES.name, tag = "events", request_body = MatchSelection,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id")),
     responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn replay(
     State(api): State<Api>,
@@ -89,20 +85,10 @@ pub struct EventPath {
     number: u64,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PageParams {
-    limit: Option<usize>,
-    page_token: Option<String>,
-}
-
 /// Lists the tasks whose triggers have an event's type, each with its run or with why it has none. A page may be empty
 /// although another follows.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_EVENT_MATCHES.route, operation_id = op::LIST_EVENT_MATCHES.name, tag = "events",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("number" = u64, Path, description = "The event's `campanilenumber`"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    params(PageParams),
     responses((status = 200, body = Page<EventMatch>),
         (status = 410, description = "The event is not in the namespace's window", body = Problem))))]
 pub async fn of_event(

@@ -15,13 +15,12 @@ use super::{Api, ServiceResult};
 use crate::service::Principal;
 use crate::service::operations as op;
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ReadParams, Segments, body, page_position, page_token, read_json,
+    Empty, NoBody, PageTokenParams, Params, ReadParams, Segments, body, page_position, page_token, read_json,
 };
 
 /// Lists the namespaces that the caller may read, by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_NAMESPACES.route, operation_id = op::LIST_NAMESPACES.name, tag = "namespaces",
-    params(("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Namespaces))))]
+    params(ReadParams), responses((status = 200, body = Namespaces))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -32,9 +31,7 @@ pub async fn list(
 
 /// Reads a namespace.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_NAMESPACE.route, operation_id = op::GET_NAMESPACE.name, tag = "namespaces",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = NamespaceView), (status = 404, body = Problem))))]
+    params(ReadParams), responses((status = 200, body = NamespaceView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,
@@ -46,7 +43,6 @@ pub async fn get(
 
 /// Creates a namespace if it does not exist, and sets its quota and the networks that its webhooks may reach.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::CREATE_NAMESPACE.route, operation_id = op::CREATE_NAMESPACE.name, tag = "namespaces", request_body = Option<PutNamespace>,
-    params(("ns" = String, Path, description = "Namespace: a-z, 0-9 and -, at most 64 bytes")),
     responses((status = 201, body = NamespaceView), (status = 200, body = NamespaceView),
         (status = 409, description = "The namespace is being deleted", body = Problem))))]
 pub async fn put(
@@ -65,15 +61,16 @@ pub async fn put(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct DeleteParams {
+    /// Also deletes its `contents`, and cancels its runs
     #[serde(default)]
     force: bool,
 }
 
 /// Deletes an empty namespace. With `force`, also deletes everything in it.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_NAMESPACE.route, operation_id = op::DELETE_NAMESPACE.name, tag = "namespaces",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("force" = Option<bool>, Query, description = "Also deletes its `contents`, and cancels its runs")),
+    params(DeleteParams),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "The namespace is not empty", body = Problem))))]
 pub async fn delete(
@@ -87,22 +84,14 @@ pub async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FindingParams {
-    page_token: Option<String>,
-}
-
 /// Lists what keeps the namespace's definitions from working. A page may be empty although others follow.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_FINDINGS.route, operation_id = op::LIST_FINDINGS.name, tag = "namespaces",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<Finding>))))]
+    params(PageTokenParams), responses((status = 200, body = Page<Finding>))))]
 pub async fn findings(
     State(api): State<Api>,
     caller: Principal,
     Segments(ns): Segments<String>,
-    Params(params): Params<FindingParams>,
+    Params(params): Params<PageTokenParams>,
 ) -> ServiceResult<Json<Page<Finding>>> {
     let list = format!("findings/{ns}");
     let after = page_position(&list, params.page_token.as_deref())?;

@@ -16,7 +16,7 @@ use crate::transport::common::extract::{
 
 /// Lists all plug-ins by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_PLUGINS.route, operation_id = op::LIST_PLUGINS.name, tag = "plugins",
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Page<PluginView>))))]
+    responses((status = 200, body = Page<PluginView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -28,7 +28,6 @@ pub async fn list(
 
 /// Reads the versions of a plug-in, without their modules.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_PLUGIN.route, operation_id = op::GET_PLUGIN.name, tag = "plugins",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
     responses((status = 200, body = PluginView), (status = 404, body = Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -42,7 +41,6 @@ pub async fn get(
 
 /// Installs a version of a plug-in, and makes it the current version. Changing its hooks also needs `write`.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_PLUGIN.route, operation_id = op::PUT_PLUGIN.name, tag = "plugins", request_body = PluginSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
     responses((status = 201, body = Written), (status = 200, body = Written))))]
 pub async fn put(
     State(api): State<Api>,
@@ -60,7 +58,6 @@ pub async fn put(
 
 /// Deletes all versions of a plug-in, and its hooks.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_PLUGIN.route, operation_id = op::DELETE_PLUGIN.name, tag = "plugins",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Plug-in")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,

@@ -5,21 +5,13 @@ use axum::body::Body;
 use axum::extract::State;
 use campanile_model::api::{KeptMessageView, MessageSelection, Page, Problem, Settled};
 use campanile_model::limits;
-use serde::Deserialize;
 
 use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Principal, RejectQuery};
 use crate::transport::common::extract::{
-    Empty, Params, ResourcePath, Segments, json, page_position, page_size, page_token, settled,
+    Empty, PageParams, Params, ResourcePath, Segments, json, page_position, page_size, page_token, settled,
 };
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ListParams {
-    limit: Option<usize>,
-    page_token: Option<String>,
-}
 
 /// Returns the name of a list for its page tokens, and the query of a page.
 fn query(path: ResourcePath, selection: MessageSelection, max: usize) -> ServiceResult<(String, RejectQuery)> {
@@ -32,15 +24,12 @@ fn query(path: ResourcePath, selection: MessageSelection, max: usize) -> Service
 
 /// Lists the rejected messages that a source keeps, oldest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_REJECTED.route, operation_id = op::LIST_REJECTED.name, tag = "brokers",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<KeptMessageView>), (status = 404, body = Problem))))]
+    params(PageParams), responses((status = 200, body = Page<KeptMessageView>), (status = 404, body = Problem))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(params): Params<ListParams>,
+    Params(params): Params<PageParams>,
 ) -> ServiceResult<Json<Page<KeptMessageView>>> {
     let mut selection = MessageSelection::default();
     selection.page_token = params.page_token;
@@ -51,7 +40,6 @@ pub async fn list(
 
 /// Reads kept messages again with the source's current definition, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_REJECTED.route, operation_id = op::REPLAY_REJECTED.name, tag = "brokers", request_body = MessageSelection,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn replay(
     State(api): State<Api>,
@@ -66,7 +54,6 @@ pub async fn replay(
 
 /// Discards kept messages, a page at a time.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PURGE_REJECTED.route, operation_id = op::PURGE_REJECTED.name, tag = "brokers", request_body = MessageSelection,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Source")),
     responses((status = 200, body = Settled), (status = 404, body = Problem))))]
 pub async fn purge(
     State(api): State<Api>,

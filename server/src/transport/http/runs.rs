@@ -12,13 +12,15 @@ use super::{Api, ServiceResult};
 use crate::service::operations as op;
 use crate::service::{Consistency, Principal, ServiceError};
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ResourcePath, Segments, json, page_position, page_size, page_token,
+    Empty, NoBody, PageReadParams, Params, ResourcePath, Segments, json, page_position, page_size, page_token,
 };
 use crate::transport::common::requests::parse_run;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct RunsParams {
+    /// pending, running, retrying, succeeded, failed, cancelled, timed_out, missed
     state: Option<RunState>,
     limit: Option<usize>,
     page_token: Option<String>,
@@ -28,11 +30,7 @@ pub struct RunsParams {
 
 /// Lists a task's runs, newest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_RUNS.route, operation_id = op::LIST_RUNS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("state" = Option<String>, Query, description = "pending, running, retrying, succeeded, failed, cancelled, timed_out, missed"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>))))]
+    params(RunsParams), responses((status = 200, body = Page<RunView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -64,7 +62,9 @@ impl RunPath {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct RunParams {
+    /// How long to wait for the run to end, at most 60s
     wait: Option<Millis>,
     #[serde(default)]
     consistency: Consistency,
@@ -72,8 +72,7 @@ pub struct RunParams {
 
 /// Reads a run.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_RUN.route, operation_id = op::GET_RUN.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("wait" = Option<String>, Query, description = "How long to wait for the run to end, at most 60s")),
+    params(RunParams),
     responses((status = 200, body = RunView), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -84,26 +83,15 @@ pub async fn get(
     api.service.get_run(&caller, &path.ns, path.run()?, params.wait, params.consistency).await.map(Json)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PartsParams {
-    limit: Option<usize>,
-    page_token: Option<String>,
-    #[serde(default)]
-    consistency: Consistency,
-}
-
 /// Lists the parts of a fanned-out run in order, each with its output. A page may be shorter if outputs are large.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::RUN_PARTS.route, operation_id = op::RUN_PARTS.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    params(PageReadParams),
     responses((status = 200, body = Page<RunView>), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn parts(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<RunPath>,
-    Params(params): Params<PartsParams>,
+    Params(params): Params<PageReadParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
     let run = path.run()?;
     let list = format!("parts/{}/{run}", path.ns);
@@ -115,18 +103,19 @@ pub async fn parts(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct CancelParams {
+    /// How long the worker that holds the run has to stop it; none by default
     #[serde(default)]
     grace: Millis,
+    /// Ends a workflow run at once, without its undos and `finally` steps
     #[serde(default)]
     force: bool,
 }
 
 /// Cancels a run. An attempt that was already sent cannot be recalled, but its result is rejected.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CANCEL_RUN.route, operation_id = op::CANCEL_RUN.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("grace" = Option<String>, Query, description = "How long the worker that holds the run has to stop it; none by default"),
-        ("force" = Option<bool>, Query, description = "Ends a workflow run at once, without its undos and `finally` steps")),
+    params(CancelParams),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished", body = campanile_model::api::Problem))))]
 pub async fn cancel(
@@ -149,7 +138,6 @@ pub async fn cancel(
 
 /// Sets the priority of a waiting run.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PRIORITIZE_RUN.route, operation_id = op::PRIORITIZE_RUN.name, tag = "runs", request_body = PriorityRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished, or is a webhook in flight", body = campanile_model::api::Problem))))]
 pub async fn prioritize(
@@ -165,7 +153,6 @@ pub async fn prioritize(
 
 /// Starts the next attempt of a run that is waiting to retry. No new run is created.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RETRY_RUN_NOW.route, operation_id = op::RETRY_RUN_NOW.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView),
         (status = 409, description = "The run has finished, or is not waiting to retry", body = campanile_model::api::Problem))))]
 pub async fn retry_now(
@@ -180,9 +167,13 @@ pub async fn retry_now(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct LedgerParams {
+    /// Scheduled at or after this time
     after: Option<Timestamp>,
+    /// Scheduled before this time
     before: Option<Timestamp>,
+    /// Reverses the order
     #[serde(default)]
     newest_first: bool,
     limit: Option<usize>,
@@ -193,13 +184,7 @@ pub struct LedgerParams {
 
 /// Returns a task's ledger, oldest first: every occurrence and its outcome.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_LEDGER.route, operation_id = op::GET_LEDGER.name, tag = "runs",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("after" = Option<String>, Query, description = "Scheduled at or after this time"),
-        ("before" = Option<String>, Query, description = "Scheduled before this time"),
-        ("newest_first" = Option<bool>, Query, description = "Reverses the order"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = LedgerView))))]
+    params(LedgerParams), responses((status = 200, body = LedgerView))))]
 pub async fn ledger(
     State(api): State<Api>,
     caller: Principal,

@@ -13,9 +13,7 @@ use crate::transport::common::extract::{Empty, NoBody, Params, ReadParams, Resou
 
 /// Lists the names of all secrets.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_SECRETS.route, operation_id = op::LIST_SECRETS.name, tag = "secrets",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
-    responses((status = 200, body = Page<SecretView>))))]
+    params(ReadParams), responses((status = 200, body = Page<SecretView>))))]
 pub async fn list(
     State(api): State<Api>,
     caller: Principal,
@@ -28,7 +26,6 @@ pub async fn list(
 
 /// Sets a secret's value. Tasks that reference it use the new value from their next attempt on.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_SECRET.route, operation_id = op::PUT_SECRET.name, tag = "secrets", request_body = SecretBody,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 200, body = SecretView))))]
 pub async fn put(
     State(api): State<Api>,
@@ -43,7 +40,6 @@ pub async fn put(
 
 /// Deletes a secret. Later attempts of tasks that reference it fail with an error that says so.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_SECRET.route, operation_id = op::DELETE_SECRET.name, tag = "secrets",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Secret name")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem))))]
 pub async fn delete(
     State(api): State<Api>,

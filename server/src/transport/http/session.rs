@@ -21,14 +21,15 @@ use crate::transport::common::extract::{Empty, NoBody, Params, body, read_json};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct SessionParams {
+    /// Include the permissions that are granted only in this namespace
     namespace: Option<String>,
 }
 
 /// Returns the caller's name and permissions.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_SESSION.route, operation_id = op::GET_SESSION.name, tag = "access",
-    params(("namespace" = Option<String>, Query, description = "Include the permissions that are granted only in this namespace")),
-    responses((status = 200, body = Session))))]
+    params(SessionParams), responses((status = 200, body = Session))))]
 pub async fn get(
     State(api): State<Api>,
     caller: Principal,

@@ -25,8 +25,7 @@ use crate::transport::common::requests::read_definition;
 
 /// Creates a task, or updates it to this definition.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_TASK.route, operation_id = op::PUT_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name"),
-        ("If-Match" = Option<String>, Header, description = "Update only if the task is at this version; `*` matches any version"),
+    params(("If-Match" = Option<String>, Header, description = "Update only if the task is at this version; `*` matches any version"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: create only")),
     responses((status = 201, body = TaskWritten), (status = 200, body = TaskWritten),
         (status = 412, description = "The task is at another version", body = campanile_model::api::Problem))))]
@@ -51,8 +50,7 @@ pub async fn put(
 
 /// Creates a task. A task without a name is addressed by its id.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CREATE_TASK.route, operation_id = op::CREATE_TASK.name, tag = "tasks", request_body = campanile_model::TaskSpec,
-    params(("ns" = String, Path, description = "Namespace"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 201, body = TaskWritten),
         (status = 409, description = "The name is taken", body = campanile_model::api::Problem),
         (status = 422, description = "The key was used for another request", body = campanile_model::api::Problem))))]
@@ -113,17 +111,19 @@ fn set_etag(response: &mut Response, version: u32) {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct GetParams {
+    /// `status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     include: Option<TaskExtra>,
+    /// `stale` reads this node's local state, which may lag behind the leader
     #[serde(default)]
     consistency: Consistency,
 }
 
 /// Reads a task.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_TASK.route, operation_id = op::GET_TASK.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("include" = Option<String>, Query, description = "`status` adds the last result, the last success and the consecutive failures; `summary` also the latest runs and the schedules in words"),
-        ("consistency" = Option<String>, Query, description = "`stale` reads this node's local state, which may lag behind the leader")),
+    params(GetParams),
     responses((status = 200, body = TaskView), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn get(
     State(api): State<Api>,
@@ -176,8 +176,7 @@ impl From<StateFilter> for TaskStatus {
 
 /// Lists tasks by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_TASKS.route, operation_id = op::LIST_TASKS.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("prefix" = Option<String>, Query, description = "Names that start with this"),
+    params(("prefix" = Option<String>, Query, description = "Names that start with this"),
         ("state" = Option<String>, Query, description = "active, paused or finished"),
         ("due_after" = Option<String>, Query, description = "Next occurrence due at or after this time"),
         ("due_before" = Option<String>, Query, description = "Next occurrence due before this time"),
@@ -226,8 +225,11 @@ pub async fn list(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct DeleteParams {
+    /// What to do with live runs: keep (they finish) or cancel
     #[serde(default)]
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     runs: LiveRunsPolicy,
 }
 
@@ -242,8 +244,7 @@ enum LiveRunsPolicy {
 /// Deletes a task. After the response, the task fires no more. The response says whether it had fired, and which runs
 /// are still live.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_TASK.route, operation_id = op::DELETE_TASK.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("runs" = Option<String>, Query, description = "What to do with live runs: keep (they finish) or cancel"),
+    params(DeleteParams,
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten), (status = 404, body = campanile_model::api::Problem))))]
 pub async fn delete(
@@ -268,8 +269,7 @@ pub async fn delete(
 
 /// Pauses a task: its occurrences are skipped until it is resumed. A one-shot is held, and fires when it is resumed.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PAUSE_TASK.route, operation_id = op::PAUSE_TASK.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
+    params(("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten))))]
 pub async fn pause(
     State(api): State<Api>,
@@ -287,18 +287,19 @@ pub async fn pause(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ResumeParams {
+    /// Record a one-shot that came due during the pause as paused, instead of firing it
     #[serde(default)]
     skip: bool,
+    /// Warn about what it would start, and change nothing
     #[serde(default)]
     dry_run: bool,
 }
 
 /// Resumes a paused task with its next occurrence.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_TASK.route, operation_id = op::RESUME_TASK.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("skip" = Option<bool>, Query, description = "Record a one-shot that came due during the pause as paused, instead of firing it"),
-        ("dry_run" = Option<bool>, Query, description = "Warn about what it would start, and change nothing"),
+    params(ResumeParams,
         ("If-Match" = Option<String>, Header, description = "Only if the task is at this version")),
     responses((status = 200, body = TaskWritten))))]
 pub async fn resume(
@@ -320,8 +321,11 @@ pub async fn resume(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct PreviewParams {
+    /// Number of occurrences, 1 to 1000; 10 by default
     count: Option<usize>,
+    /// Start after this time; now by default
     after: Option<Timestamp>,
     #[serde(default)]
     consistency: Consistency,
@@ -332,10 +336,7 @@ const PREVIEW_COUNT: usize = 10;
 
 /// Lists the next occurrences of a task.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::PREVIEW_TASK.route, operation_id = op::PREVIEW_TASK.name, tag = "tasks",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Task name or id"),
-        ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
-        ("after" = Option<String>, Query, description = "Start after this time; now by default")),
-    responses((status = 200, body = Preview))))]
+    params(PreviewParams), responses((status = 200, body = Preview))))]
 pub async fn preview(
     State(api): State<Api>,
     caller: Principal,
@@ -348,10 +349,7 @@ pub async fn preview(
 
 /// Lists the next occurrences that a definition would have, without storing it.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PREVIEW.route, operation_id = op::PREVIEW.name, tag = "tasks", request_body = campanile_model::TaskSpec,
-    params(("ns" = String, Path, description = "Namespace"),
-        ("count" = Option<usize>, Query, description = "Number of occurrences, 1 to 1000; 10 by default"),
-        ("after" = Option<String>, Query, description = "Start after this time; now by default")),
-    responses((status = 200, body = Preview))))]
+    params(PreviewParams), responses((status = 200, body = Preview))))]
 pub async fn preview_definition(
     State(api): State<Api>,
     caller: Principal,

@@ -20,8 +20,8 @@ use crate::service::operations as op;
 use crate::service::{Consistency, DeadLetterFilter, Principal};
 use crate::transport::common::batch_items::read_report;
 use crate::transport::common::extract::{
-    Empty, NoBody, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position, page_size,
-    page_token, read_json,
+    Empty, NoBody, PageReadParams, Params, ReadParams, ResourcePath, Segments, body, idempotency, json, page_position,
+    page_size, page_token, read_json,
 };
 
 /// A response whose items succeed or fail separately. If one lacks a permission, the extension makes the auth layer
@@ -38,7 +38,6 @@ fn is_forbidden(code: &str) -> bool {
 
 /// Claims waiting runs from a worker's queues. If there are none, waits up to `wait` for some.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::CLAIM.route, operation_id = op::CLAIM.name, tag = "work", request_body = ClaimRequest,
-    params(("ns" = String, Path, description = "Namespace")),
     responses((status = 200, body = ClaimResponse), (status = 404, description = "None of the queues exists", body = Problem))))]
 pub async fn claim(
     State(api): State<Api>,
@@ -57,7 +56,7 @@ pub async fn claim(
 
 /// Renews a worker's leases (heartbeat), and reports the runs that it has lost. Each run gets its own result.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::BEAT.route, operation_id = op::BEAT.name, tag = "work", request_body = BeatRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Beaten))))]
+    responses((status = 200, body = Beaten))))]
 pub async fn beat(
     State(api): State<Api>,
     caller: Principal,
@@ -73,7 +72,7 @@ pub async fn beat(
 
 /// Reports how runs ended. Each run gets its own result. A repeated completion gets the same result as the first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::COMPLETE.route, operation_id = op::COMPLETE.name, tag = "work", request_body = CompleteRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = Completed))))]
+    responses((status = 200, body = Completed))))]
 pub async fn complete(
     State(api): State<Api>,
     caller: Principal,
@@ -90,7 +89,7 @@ pub async fn complete(
 /// Stores or reads the steps of the durable functions that a worker holds. Each run gets its own result. A step that
 /// is stored already is returned unchanged.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::STORE_STEPS.route, operation_id = op::STORE_STEPS.name, tag = "work", request_body = StepsRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = StepsResponse))))]
+    responses((status = 200, body = StepsResponse))))]
 pub async fn store_steps(
     State(api): State<Api>,
     caller: Principal,
@@ -105,7 +104,7 @@ pub async fn store_steps(
 
 /// Adds lines to the logs of a worker's runs. Each run gets its own result. Logs are not replicated.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::APPEND_LOGS.route, operation_id = op::APPEND_LOGS.name, tag = "work", request_body = AppendLogsRequest,
-    params(("ns" = String, Path, description = "Namespace")), responses((status = 200, body = LogsAppended))))]
+    responses((status = 200, body = LogsAppended))))]
 pub async fn append_logs(
     State(api): State<Api>,
     caller: Principal,
@@ -120,7 +119,10 @@ pub async fn append_logs(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct QueuesParams {
+    /// `age` adds when each queue's oldest waiting run fired
+    #[cfg_attr(all(test, feature = "openapi"), param(value_type = Option<String>))]
     include: Option<QueueExtra>,
     #[serde(default)]
     consistency: Consistency,
@@ -134,9 +136,7 @@ enum QueueExtra {
 
 /// Lists all queues by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_QUEUES.route, operation_id = op::LIST_QUEUES.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("include" = Option<String>, Query, description = "`age` adds when each queue's oldest waiting run fired")),
-    responses((status = 200, body = Page<QueueView>))))]
+    params(QueuesParams), responses((status = 200, body = Page<QueueView>))))]
 pub async fn list_queues(
     State(api): State<Api>,
     caller: Principal,
@@ -148,7 +148,6 @@ pub async fn list_queues(
 
 /// Reads a queue.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::GET_QUEUE.route, operation_id = op::GET_QUEUE.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = QueueView), (status = 404, body = Problem))))]
 pub async fn get_queue(
     State(api): State<Api>,
@@ -162,7 +161,9 @@ pub async fn get_queue(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct PutQueueParams {
+    /// Adds the queue to this set of definition files
     set: Option<String>,
 }
 
@@ -173,9 +174,7 @@ struct NamedPause {
 
 /// Creates a queue or replaces its settings. Omitted settings take their defaults, but without `paused` a pause stays.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::PUT_QUEUE.route, operation_id = op::PUT_QUEUE.name, tag = "work", request_body = QueueSettings,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("set" = Option<String>, Query, description = "Adds the queue to this set of definition files")),
-    responses((status = 200, body = QueueView))))]
+    params(PutQueueParams), responses((status = 200, body = QueueView))))]
 pub async fn put_queue(
     State(api): State<Api>,
     caller: Principal,
@@ -192,7 +191,6 @@ pub async fn put_queue(
 
 /// Deletes a queue that has no waiting or leased runs.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::DELETE_QUEUE.route, operation_id = op::DELETE_QUEUE.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 204, description = "Deleted"), (status = 404, body = Problem),
         (status = 409, description = "The queue is not empty", body = Problem))))]
 pub async fn delete_queue(
@@ -207,26 +205,14 @@ pub async fn delete_queue(
     Ok(StatusCode::NO_CONTENT)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PageParams {
-    limit: Option<usize>,
-    page_token: Option<String>,
-    #[serde(default)]
-    consistency: Consistency,
-}
-
 /// Lists a queue's waiting and leased runs, oldest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_QUEUED.route, operation_id = op::LIST_QUEUED.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
+    params(PageReadParams), responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
 pub async fn list_queued(
     State(api): State<Api>,
     caller: Principal,
     Segments(path): Segments<ResourcePath>,
-    Params(params): Params<PageParams>,
+    Params(params): Params<PageReadParams>,
 ) -> ServiceResult<Json<Page<RunView>>> {
     let (namespace, queue) = path.parts();
     let list = format!("queued/{namespace}/{queue}");
@@ -238,7 +224,9 @@ pub async fn list_queued(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct DeadParams {
+    /// Only runs of this task
     task: Option<String>,
     limit: Option<usize>,
     page_token: Option<String>,
@@ -248,11 +236,7 @@ pub struct DeadParams {
 
 /// Lists a queue's dead letters (runs that failed permanently), oldest first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_DEAD.route, operation_id = op::LIST_DEAD.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("task" = Option<String>, Query, description = "Only runs of this task"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
+    params(DeadParams), responses((status = 200, body = Page<RunView>), (status = 404, body = Problem))))]
 pub async fn list_dead(
     State(api): State<Api>,
     caller: Principal,
@@ -275,8 +259,7 @@ fn parse_dead_request(bytes: &[u8]) -> ServiceResult<DeadRequest> {
 
 /// Replays dead letters as new runs.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REPLAY_DEAD.route, operation_id = op::REPLAY_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue"),
-        ("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes the request safe to retry for 10 minutes")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "With `runs`: makes the request safe to retry for 10 minutes")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem))))]
 pub async fn replay_dead(
     State(api): State<Api>,
@@ -297,7 +280,6 @@ pub async fn replay_dead(
 
 /// Removes runs from the dead letters. The runs stay readable for as long as their task's retention allows.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PURGE_DEAD.route, operation_id = op::PURGE_DEAD.name, tag = "work", request_body = Option<DeadRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Queue")),
     responses((status = 200, body = DeadAnswer), (status = 404, body = Problem))))]
 pub async fn purge_dead(
     State(api): State<Api>,
@@ -314,8 +296,7 @@ pub async fn purge_dead(
 /// Retries a finished run as a new run of the task's current definition. A payload in the request replaces the original
 /// one.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RETRY_RUN.route, operation_id = op::RETRY_RUN.name, tag = "runs", request_body = Option<RetryRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "Makes the request safe to retry for 10 minutes")),
     responses((status = 202, body = Triggered), (status = 404, body = Problem),
         (status = 409, description = "The run has not finished", body = Problem))))]
 pub async fn retry(
@@ -337,15 +318,12 @@ pub async fn retry(
 
 /// Lists the workers that have made a claim, by name.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_WORKERS.route, operation_id = op::LIST_WORKERS.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<WorkerView>))))]
+    params(PageReadParams), responses((status = 200, body = Page<WorkerView>))))]
 pub async fn list_workers(
     State(api): State<Api>,
     caller: Principal,
     Segments(namespace): Segments<String>,
-    Params(params): Params<PageParams>,
+    Params(params): Params<PageReadParams>,
 ) -> ServiceResult<Json<Page<WorkerView>>> {
     let list = format!("workers/{namespace}");
     let after = page_position(&list, params.page_token.as_deref())?;
@@ -356,7 +334,6 @@ pub async fn list_workers(
 
 /// Pauses a worker: it gets no new runs until it is resumed.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PAUSE_WORKER.route, operation_id = op::PAUSE_WORKER.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn pause_worker(
     api: State<Api>,
@@ -370,7 +347,6 @@ pub async fn pause_worker(
 
 /// Drains a worker: it gets no new runs, and is told to exit after finishing the runs that it holds.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::DRAIN_WORKER.route, operation_id = op::DRAIN_WORKER.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn drain_worker(
     api: State<Api>,
@@ -384,7 +360,6 @@ pub async fn drain_worker(
 
 /// Resumes a worker, so that it can claim runs again.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_WORKER.route, operation_id = op::RESUME_WORKER.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = WorkerView), (status = 404, body = Problem))))]
 pub async fn resume_worker(
     api: State<Api>,
@@ -398,7 +373,6 @@ pub async fn resume_worker(
 
 /// Forgets a worker that is lost or has signed off, so that broadcasts and alerts no longer name it.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(delete, path = op::FORGET_WORKER.route, operation_id = op::FORGET_WORKER.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 204, description = "Forgotten"), (status = 404, body = Problem))))]
 pub async fn forget_worker(
     State(api): State<Api>,
@@ -415,7 +389,6 @@ pub async fn forget_worker(
 /// Reports that a worker is a machine with a lasting name, or signs it off.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(put, path = op::REPORT_MACHINE.route, operation_id = op::REPORT_MACHINE.name, tag = "work",
     request_body = MachineReport,
-    params(("ns" = String, Path, description = "Namespace"), ("name" = String, Path, description = "Worker")),
     responses((status = 200, body = MachineStatus))))]
 pub async fn report_machine(
     State(api): State<Api>,
@@ -441,7 +414,6 @@ async fn set_worker_mode(
 
 /// Explains what a run is waiting for.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::WHY.route, operation_id = op::WHY.name, tag = "work",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = WhyView), (status = 404, body = Problem))))]
 pub async fn why(
     State(api): State<Api>,

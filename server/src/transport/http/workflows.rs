@@ -21,7 +21,9 @@ use crate::transport::common::requests::parse_run;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct StepsParams {
+    /// Lists this step's items or, without `for_each`, the step itself
     step: Option<String>,
     limit: Option<usize>,
     page_token: Option<String>,
@@ -31,10 +33,7 @@ pub struct StepsParams {
 
 /// Lists the steps of a workflow run in the order of their definition, followed by its `finally` steps.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_STEPS.route, operation_id = op::LIST_STEPS.name, tag = "workflows",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("step" = Option<String>, Query, description = "Lists this step's items or, without `for_each`, the step itself"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
+    params(StepsParams),
     responses((status = 200, body = Page<StepView>), (status = 404, body = Problem),
         (status = 409, description = "The run is not a workflow run", body = Problem))))]
 pub async fn steps(
@@ -53,7 +52,9 @@ pub async fn steps(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct ApprovalsParams {
+    /// Only the steps of the workflow with this name, and of its child workflows
     task: Option<String>,
     limit: Option<usize>,
     page_token: Option<String>,
@@ -63,11 +64,7 @@ pub struct ApprovalsParams {
 
 /// Lists the steps that wait for a signal, oldest run first.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(get, path = op::LIST_APPROVALS.route, operation_id = op::LIST_APPROVALS.name, tag = "workflows",
-    params(("ns" = String, Path, description = "Namespace"),
-        ("task" = Option<String>, Query, description = "Only the steps of the workflow with this name, and of its child workflows"),
-        ("limit" = Option<usize>, Query, description = "Page size, 1 to 1000"),
-        ("page_token" = Option<String>, Query, description = "`next_page_token` of the previous page")),
-    responses((status = 200, body = Page<ApprovalView>), (status = 404, body = Problem))))]
+    params(ApprovalsParams), responses((status = 200, body = Page<ApprovalView>), (status = 404, body = Problem))))]
 pub async fn approvals(
     State(api): State<Api>,
     caller: Principal,
@@ -91,8 +88,6 @@ pub struct StepPath {
 /// Sends a signal to a step. A signal that arrives before its step waits is kept.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SIGNAL_STEP.route, operation_id = op::SIGNAL_STEP.name, tag = "workflows",
     request_body = Option<SignalRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("step" = String, Path, description = "Step name")),
     responses((status = 200, body = StepView), (status = 404, body = Problem),
         (status = 409, description = "The step has ended, has received a different signal, or takes none", body = Problem))))]
 pub async fn signal(
@@ -110,8 +105,6 @@ pub async fn signal(
 /// Rejects a step that takes a signal, which fails it and stops its run, also before the step waits.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::REJECT_STEP.route, operation_id = op::REJECT_STEP.name, tag = "workflows",
     request_body = Option<RejectRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id"),
-        ("step" = String, Path, description = "Step name")),
     responses((status = 200, body = StepView), (status = 404, body = Problem),
         (status = 409, description = "The step has ended, has received a signal, or takes none", body = Problem))))]
 pub async fn reject(
@@ -128,7 +121,6 @@ pub async fn reject(
 
 /// Pauses a workflow run: its running steps may end, and nothing new starts in it or in its child workflows.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PAUSE_RUN.route, operation_id = op::PAUSE_RUN.name, tag = "workflows",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView), (status = 404, body = Problem),
         (status = 409, description = "The run has finished, or is not a workflow run", body = Problem))))]
 pub async fn pause(
@@ -143,7 +135,6 @@ pub async fn pause(
 
 /// Resumes a paused workflow run.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::RESUME_RUN.route, operation_id = op::RESUME_RUN.name, tag = "workflows",
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView), (status = 404, body = Problem),
         (status = 409, description = "The run has finished, or is not a workflow run", body = Problem))))]
 pub async fn resume(
@@ -159,7 +150,6 @@ pub async fn resume(
 /// Returns what the retry of a finished run would do with each step or part. Changes nothing.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::PLAN_RETRY.route, operation_id = op::PLAN_RETRY.name, tag = "runs",
     request_body = Option<RetryRequest>,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RetryPlan), (status = 404, body = Problem),
         (status = 409, description = "The run has not finished, or has been retried", body = Problem))))]
 pub async fn plan_retry(
@@ -178,7 +168,6 @@ pub async fn plan_retry(
 /// Records whether the work of a finished run, of a step or of an undo had its effect.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(post, path = op::SETTLE_RUN.route, operation_id = op::SETTLE_RUN.name, tag = "runs",
     request_body = SettleRequest,
-    params(("ns" = String, Path, description = "Namespace"), ("id" = String, Path, description = "Run id")),
     responses((status = 200, body = RunView), (status = 404, body = Problem),
         (status = 409, description = "The run has not finished, or has been retried", body = Problem))))]
 pub async fn settle(

@@ -43,12 +43,14 @@ fn derive_document() -> serde_json::Result<Value> {
     let schemas = document["components"]["schemas"].clone();
     fix_schemas(&mut document, &schemas);
     bodies::add_request_schemas(&mut document["components"]["schemas"]);
-    let operations = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
-    for operation in operations.filter_map(Value::as_object_mut).flat_map(|methods| methods.values_mut()) {
+    let paths = document["paths"].as_object_mut().unwrap().iter_mut();
+    let operations = paths.flat_map(|(route, methods)| {
+        methods.as_object_mut().unwrap().values_mut().map(move |operation| (route, operation))
+    });
+    for (route, operation) in operations {
         let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
         operation["x-resend"] = json!(op::ALL.iter().find(|known| known.name == id).map(|known| known.resend));
-        let declared = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
-        declared.for_each(|parameter| parameters::add_constraints(&id, parameter));
+        parameters::complete(&id, route, operation.as_object_mut().unwrap());
         // An optional body may be omitted, but may not be `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(parts) = schema["anyOf"].as_array()

@@ -1,16 +1,99 @@
-//! Adds allowed values, ranges and patterns to the schemas of request parameters. The derived schemas only say string
-//! or number, which is not enough for a program that generates requests from the document.
+//! Completes the parameters of an operation. Those of the path come from its route. Those of the query come from the
+//! struct that its handler names, where a field's doc comment is the description.
+//!
+//! Adds allowed values, ranges and patterns too. The derived schemas only say string or number, which is not enough for
+//! a program that generates requests from the document.
 
 use campanile_model::{Millis, ROLES, limits};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::bodies::{ACCESS_NAME, INSTANT, NAME, duration_pattern};
 
 const RUN_STATES: [&str; 8] =
     ["pending", "running", "retrying", "succeeded", "failed", "cancelled", "timed_out", "missed"];
 
+/// Puts the parameters of `route` before those that the handler declares, and describes and constrains them all.
+pub fn complete(id: &str, route: &str, operation: &mut Map<String, Value>) {
+    let mut parameters = path_parameters(id, route);
+    if let Some(Value::Array(declared)) = operation.shift_remove("parameters") {
+        parameters.extend(declared.into_iter().filter_map(described));
+    }
+    for parameter in &mut parameters {
+        add_constraints(id, parameter);
+    }
+    if !parameters.is_empty() {
+        let position = operation.keys().position(|key| key == "operationId").unwrap() + 1;
+        operation.shift_insert(position, "parameters".to_owned(), Value::Array(parameters));
+    }
+}
+
+fn path_parameters(operation: &str, route: &str) -> Vec<Value> {
+    let mut parameters = Vec::new();
+    for (collection, segment) in route.split('/').zip(route.split('/').skip(1)) {
+        let Some(name) = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else { continue };
+        let description = path_description(operation, collection);
+        let schema = match collection {
+            "backfills" | "versions" => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
+            "cloudevents" | "nodes" => json!({"type": "integer", "minimum": 0, "maximum": u64::MAX}),
+            _ => json!({"type": "string"}),
+        };
+        let parameter =
+            json!({"name": name, "in": "path", "description": description, "required": true, "schema": schema});
+        parameters.push(parameter);
+    }
+    parameters
+}
+
+/// Describes the path parameter that follows the segment `collection`.
+fn path_description(operation: &str, collection: &str) -> &'static str {
+    match collection {
+        "alerts" => "Alert rule",
+        "backfills" => "Backfill id",
+        "brokers" => "Broker",
+        "calendars" => "Calendar",
+        "cloudevents" => "The event's `campanilenumber`",
+        "dumps" => "Dump",
+        "hooks" => "Hook",
+        "namespaces" if operation == "create_namespace" => "Namespace: a-z, 0-9 and -, at most 64 bytes",
+        "namespaces" => "Namespace",
+        "nodes" => "Node id",
+        "plugins" => "Plug-in",
+        "queues" => "Queue",
+        "roles" => "Role name",
+        "runs" => "Run id",
+        "secrets" => "Secret name",
+        "sources" => "Source",
+        "steps" => "Step name",
+        "tasks" if operation == "put_task" => "Task name",
+        "tasks" if operation == "trigger_batch" => "Task name or id, or `-` if each line has a `task`",
+        "tasks" => "Task name or id",
+        "tokens" if operation == "replace_file_token" => "The token's name in the `--tokens` file",
+        "tokens" => "Token name",
+        "versions" => "Version number",
+        "workers" => "Worker",
+        _ => panic!("{operation}: describe the path parameter after /{collection}"),
+    }
+}
+
+/// Handles the fields that need no doc comment. Those for paging get the usual description, and `consistency` is left
+/// out of the document.
+fn described(mut parameter: Value) -> Option<Value> {
+    if parameter.get("description").is_some() {
+        return Some(parameter);
+    }
+    let description = match parameter["name"].as_str().unwrap() {
+        "limit" => "Page size, 1 to 1000",
+        "page_token" => "`next_page_token` of the previous page",
+        "consistency" => return None,
+        name => panic!("the query parameter {name} needs a doc comment"),
+    };
+    // It follows `name` and `in`, as a derived description does.
+    parameter.as_object_mut().unwrap().shift_insert(2, "description".to_owned(), json!(description));
+    Some(parameter)
+}
+
 /// Replaces the schema of an operation's parameter with a more precise one, if there is one.
-pub fn add_constraints(operation: &str, parameter: &mut Value) {
+fn add_constraints(operation: &str, parameter: &mut Value) {
     let text = |part: &Value| part.as_str().unwrap_or_default().to_owned();
     let location = text(&parameter["in"]);
     let name = text(&parameter["name"]);
