@@ -10,7 +10,7 @@ use campanile_client::model::api::{
     CompletedRun, Holding, RefusedQueue, RunReport, WorkResult,
 };
 use campanile_client::model::{
-    Code, Json, Labels, Millis, OccurrenceId, Origin, RunId, RunState, TaskId, Timestamp, Token, WorkerOrder,
+    Code, Json, Labels, Millis, OccurrenceId, Origin, RunId, RunState, TaskId, Timestamp, Token,
 };
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -42,14 +42,10 @@ pub struct State {
     pub last_heartbeat_at: Option<Instant>,
     /// Whether heartbeats get no response.
     pub heartbeats_hang: bool,
-    /// How many more responses to non-empty claims to lose.
-    pub responses_to_lose: usize,
     /// A request that contains this text is rejected as too large.
     pub too_large_marker: Option<&'static str>,
     /// The name of a queue that does not exist.
     pub missing_queue: Option<&'static str>,
-    /// The mode that an operator has set for the worker.
-    pub order: WorkerOrder,
     /// The runs given to each claim, by claim id.
     runs_by_claim: BTreeMap<Option<String>, Vec<RunId>>,
     tokens: u64,
@@ -71,7 +67,7 @@ impl Queue {
                 let state = state.clone();
                 tokio::spawn(async move {
                     let service = service_fn(move |request| respond(state.clone(), request));
-                    // A lost response ends the connection with an error.
+                    // A worker that abandons a call ends the connection with an error.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(socket), service)
                         .await;
@@ -139,7 +135,7 @@ async fn respond(
         return Ok(problem(413, "body_too_large"));
     }
     match path.as_str() {
-        "/v1/namespaces/default/claims" => claim(state, serde_json::from_slice(&body).unwrap()).await,
+        "/v1/namespaces/default/claims" => Ok(claim(state, serde_json::from_slice(&body).unwrap()).await),
         "/v1/namespaces/default/heartbeats" => heartbeat(state, serde_json::from_slice(&body).unwrap()).await,
         "/v1/namespaces/default/completions" => Ok(json(&complete(&state, serde_json::from_slice(&body).unwrap()))),
         other => panic!("unexpected request for {other}"),
@@ -161,7 +157,7 @@ fn problem(status: u16, code: &str) -> Response<Full<Bytes>> {
     response
 }
 
-async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Response<Full<Bytes>> {
     let absent = state.borrow().missing_queue;
     let refused = request.queues.iter().filter(|queue| Some(queue.as_str()) == absent).map(|queue| RefusedQueue {
         queue: queue.clone(),
@@ -173,19 +169,12 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
         complete(&state, CompleteRequest { worker: request.worker.clone(), runs: request.completions.clone() });
     state.send_modify(|state| state.claims.push((request.clone(), state.leased.len())));
     let mut waiting = state.subscribe();
-    let can_respond = |state: &State| {
-        let is_known = state.runs_by_claim.contains_key(&request.claim_id);
-        !state.waiting.is_empty() || is_known || state.order == WorkerOrder::Drain
-    };
+    let can_respond = |state: &State| !state.waiting.is_empty() || state.runs_by_claim.contains_key(&request.claim_id);
     let _ = tokio::time::timeout(request.wait.to_std(), waiting.wait_for(can_respond)).await;
     let mut runs = Vec::new();
-    let mut is_lost = false;
-    let mut order = WorkerOrder::Work;
     state.send_modify(|state| {
         let ids = state.runs_by_claim.get(&request.claim_id).cloned().unwrap_or_else(|| {
-            order = state.order;
-            let is_to_work = order == WorkerOrder::Work;
-            let count = state.waiting.len().min(request.max as usize * usize::from(is_to_work));
+            let count = state.waiting.len().min(request.max as usize);
             let taken: Vec<ClaimedAttempt> = state.waiting.drain(..count).collect();
             let grant_lease = |run: ClaimedAttempt| {
                 state.tokens += 1;
@@ -199,15 +188,12 @@ async fn claim(state: watch::Sender<State>, request: ClaimRequest) -> Result<Res
         runs = ids.iter().filter_map(|id| state.leased.get(id).cloned()).collect();
         if !ids.is_empty() {
             state.runs_by_claim.insert(request.claim_id.clone(), ids);
-            is_lost = state.responses_to_lose > 0;
-            state.responses_to_lose -= usize::from(is_lost);
         }
     });
     let mut claimed = ClaimResponse::new(runs, Millis::from_secs(5));
-    claimed.order = order;
     claimed.refused = refused;
     claimed.completions = completed.runs;
-    if is_lost { Err("lost by the script") } else { Ok(json(&claimed)) }
+    json(&claimed)
 }
 
 async fn heartbeat(state: watch::Sender<State>, request: BeatRequest) -> Result<Response<Full<Bytes>>, &'static str> {

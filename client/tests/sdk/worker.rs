@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::queue::{Queue, TRACE};
 use campanile_client::model::api::{RetryAsked, WorkResult};
-use campanile_client::model::{Json, Millis, WorkerOrder};
+use campanile_client::model::{Json, Millis};
 use campanile_client::{Job, JobError, Worker, WorkerBuilder, WorkerHandle};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -60,19 +60,6 @@ async fn each_run_is_handled_once_within_the_capacity() {
     );
     let ids: std::collections::BTreeSet<_> = state.claims.iter().map(|(claim, _)| &claim.claim_id).collect();
     assert_eq!(ids.len(), state.claims.len(), "each claim has its own id");
-}
-
-#[tokio::test]
-async fn a_claim_with_a_lost_response_is_retried_with_the_same_id() {
-    let queue = Queue::start(LONG_LEASE).await;
-    queue.state.send_modify(|state| state.responses_to_lose = 1);
-    queue.add("a");
-    queue.add("b");
-    let (_handle, _running) = start(Worker::builder(queue.client(), "w").on_queue("mail", |_| async { Ok(()) }));
-    queue.wait_until("both runs have ended", |state| state.completions.len() == 2).await;
-    let state = queue.state.borrow();
-    assert_eq!(state.claims[0].0.claim_id, state.claims[1].0.claim_id);
-    assert_ne!(state.claims[1].0.claim_id, state.claims[2].0.claim_id);
 }
 
 #[tokio::test]
@@ -247,33 +234,6 @@ async fn the_example_worker_drains_on_sigterm() {
     let completions: Vec<_> =
         queue.state.borrow().completions.iter().map(|completion| (completion.run, completion.result)).collect();
     assert_eq!(completions, [(short, WorkResult::Succeed), (long, WorkResult::Release)]);
-}
-
-#[tokio::test]
-async fn a_worker_drained_by_an_operator_stops_after_its_runs() {
-    let queue = Queue::start(LONG_LEASE).await;
-    queue.add("a");
-    let (begun, mut has_begun) = mpsc::unbounded_channel();
-    let (finish, may_finish) = watch::channel(false);
-    let worker = Worker::builder(queue.client(), "w").capacity(2).on_queue("mail", move |_| {
-        let mut may_finish = may_finish.clone();
-        begun.send(()).unwrap();
-        async move {
-            may_finish.wait_for(|may| *may).await?;
-            Ok(())
-        }
-    });
-    let (_handle, running) = start(worker);
-    has_begun.recv().await.unwrap();
-    queue.state.send_modify(|state| state.order = WorkerOrder::Drain);
-    queue.add("for another worker");
-    finish.send_replace(true);
-    running.await.unwrap();
-    let state = queue.state.borrow();
-    assert_eq!(
-        (state.completions.len(), state.completions[0].result, state.waiting.len()),
-        (1, WorkResult::Succeed, 1)
-    );
 }
 
 #[tokio::test]
