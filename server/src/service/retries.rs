@@ -78,24 +78,7 @@ impl Service {
         self.authorize(&op::PLAN_RETRY, by, Some(&namespace)).await?;
         check_request(&request, self.level())?;
         self.barrier(Consistency::Linearizable).await?;
-        self.read(&namespace.clone(), move |view| {
-            let (run, _) = find_run(view, &namespace, id)?;
-            let refusal =
-                match campanile_store::dry_run(view, &retry_command(&namespace, id, Some(&run), &request, None))? {
-                    Reply::Rejected(rejection) if rejection.code == Code::RetryRefused => Some(rejection.message),
-                    // Another run is in the way.
-                    Reply::Rejected(rejection) if rejection.code == Code::RunLive && run.state.is_finished() => {
-                        Some(rejection.message)
-                    }
-                    Reply::Rejected(rejection) => return Err(rejection.into()),
-                    Reply::Deduplicated(holder) => Some(format!("run {} holds its dedup key", holder.run)),
-                    _ => None,
-                };
-            let mut plan = plan_of(view, &run, &request)?;
-            plan.refusal = refusal.or(plan.refusal);
-            Ok(plan)
-        })
-        .await
+        self.read(&namespace.clone(), move |view| preview(view, &namespace, id, &request)).await
     }
 
     /// Records whether the work of a finished run, or of one of its steps, was made.
@@ -143,7 +126,7 @@ impl Service {
     }
 }
 
-fn check_request(request: &RetryRequest, level: Level) -> ServiceResult<()> {
+pub(crate) fn check_request(request: &RetryRequest, level: Level) -> ServiceResult<()> {
     let invalid = |field, message: &str| Err(ServiceError::field(Code::InvalidField, field, message));
     match &request.from {
         Some(RetryFrom::Undo) if request.payload.is_some() => {
@@ -178,7 +161,7 @@ fn retry_steps(run: Option<&Run>, request: &RetryRequest) -> RetrySteps {
     }
 }
 
-fn retry_command(
+pub(crate) fn retry_command(
     namespace: &str,
     id: RunId,
     run: Option<&Run>,
@@ -201,7 +184,7 @@ fn retry_command(
 
 /// Returns whether the plan of a retry may have a refusal or a warning. A run that has a retry is left to
 /// `apply`, because the request may be a repeat.
-fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
+pub(crate) fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<bool> {
     let is_open = run.details.retried_as.is_none() && request.from != Some(RetryFrom::Undo);
     if is_open && view.chains().workflow(run.id)?.is_some_and(|it| it.phase == Phase::Done) {
         return Ok(true);
@@ -210,7 +193,25 @@ fn needs_plan(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<b
     Ok(starts_afresh && view.chains().is_function(run, view.level())?)
 }
 
-pub(super) fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
+/// Returns the plan of a retry, with the refusal that `apply` would give.
+pub(crate) fn preview(view: &View, namespace: &str, id: RunId, request: &RetryRequest) -> ServiceResult<RetryPlan> {
+    let (run, _) = find_run(view, namespace, id)?;
+    let refusal = match campanile_store::dry_run(view, &retry_command(namespace, id, Some(&run), request, None))? {
+        Reply::Rejected(rejection) if rejection.code == Code::RetryRefused => Some(rejection.message),
+        // Another run is in the way.
+        Reply::Rejected(rejection) if rejection.code == Code::RunLive && run.state.is_finished() => {
+            Some(rejection.message)
+        }
+        Reply::Rejected(rejection) => return Err(rejection.into()),
+        Reply::Deduplicated(holder) => Some(format!("run {} holds its dedup key", holder.run)),
+        _ => None,
+    };
+    let mut plan = plan_of(view, &run, request)?;
+    plan.refusal = refusal.or(plan.refusal);
+    Ok(plan)
+}
+
+pub(crate) fn plan_of(view: &View, run: &Run, request: &RetryRequest) -> ServiceResult<RetryPlan> {
     let retry = retry_steps(Some(run), request);
     let mut plan = RetryPlan::default();
     let Some(task) = view.task(run.task)? else { return Ok(plan) };

@@ -33,7 +33,7 @@ impl StepQuery {
     }
 }
 
-pub(super) struct StepReader<'a> {
+pub(crate) struct StepReader<'a> {
     view: &'a View,
     pub run: WorkflowRun,
     /// Whether the run or a run above it is paused.

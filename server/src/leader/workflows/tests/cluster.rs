@@ -16,27 +16,35 @@ pub struct Cluster {
     index: u64,
 }
 
+fn task_name(name: &str) -> TaskName {
+    TaskName { namespace: DEFAULT_NAMESPACE.into(), name: name.into() }
+}
+
+fn put_task(name: &str, spec: TaskSpec, current: Option<TaskState>) -> Command {
+    let expected = current.map(|task| (task.id, task.version));
+    Command::PutTask(Box::new(PutTask {
+        task: task_name(name),
+        spec,
+        mode: PutMode::Upsert,
+        begins: TaskStatus::Active,
+        idempotency: None,
+        prepared: Some(PreparedPut { expected, ..PreparedPut::default() }),
+        author: None,
+        rollback_of: None,
+    }))
+}
+
 impl Cluster {
     pub fn new(level: Level, engine: &Engine, tasks: &[(&str, TaskSpec)]) -> Self {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+        let store = Store::open(MemDisk::new().attach()).unwrap();
         let mut cluster = Self { applier: store.applier(), store, engine: engine.clone(), index: 0 };
         let mut commands: Vec<_> =
             (Level::FIRST.next().0..=level.0).map(|to| Command::RaiseLevel { to: Level(to) }).collect();
         let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(1))).collect();
         commands.push(Command::NodeUp { node: NodeId(1), incarnation: 1, shards });
-        commands.extend(tasks.iter().map(|(name, spec)| {
-            Command::PutTask(Box::new(PutTask {
-                task: TaskName { namespace: DEFAULT_NAMESPACE.into(), name: (*name).into() },
-                spec: spec.clone(),
-                mode: PutMode::Create,
-                begins: TaskStatus::Active,
-                idempotency: None,
-                prepared: Some(PreparedPut::default()),
-                author: None,
-                rollback_of: None,
-            }))
-        }));
-        assert!(matches!(cluster.apply(commands), Reply::Task(_)));
+        commands.extend(tasks.iter().map(|(name, spec)| put_task(name, spec.clone(), None)));
+        let reply = cluster.apply(commands);
+        assert!(tasks.is_empty() || matches!(reply, Reply::Task(_)));
         cluster
     }
 
@@ -64,6 +72,14 @@ impl Cluster {
             self.apply(vec![Command::Evaluations { items }]);
         }
         reply
+    }
+
+    /// Creates a task, or its next version. Its keys are resolved without a payload.
+    pub fn put(&mut self, name: &str, mut spec: TaskSpec) -> Reply {
+        let keys = templates::keys(&spec, &task_name(name), None, self.view().level()).unwrap_or_default();
+        spec.carried = (keys != RunContext::default()).then(|| Box::new(keys));
+        let current = self.view().find_task(&task_name(name)).unwrap();
+        self.run(put_task(name, spec, current))
     }
 
     pub fn act(&mut self, run: RunId, action: WorkflowAction) -> Reply {

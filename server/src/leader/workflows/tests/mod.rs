@@ -5,6 +5,7 @@ mod cluster;
 mod function;
 mod generated;
 mod order;
+mod recovery;
 
 use campanile_model::{Command, Level, TaskSpec};
 use serde_json::{Value, json};
