@@ -34,8 +34,8 @@ use std::time::Duration;
 use campanile_client::{Client, JobError};
 use campanile_model::api::{FailureKind, RunView, StepContext};
 use campanile_model::{
-    HANDLER_QUEUE, Millis, Partition, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, Token, WorkerName,
-    node_worker, unanswered,
+    HANDLER_QUEUE, Millis, QueueStage, Run, RunId, RunState, TaskId, Timer, Timestamp, Token, WorkerName, node_worker,
+    unanswered,
 };
 use campanile_raft::StartError as ReplicaError;
 use campanile_seam::{self as seam, Clock};
@@ -301,7 +301,7 @@ impl Cluster {
 
     /// Returns the next due time after now, up to and including `to`.
     fn next_due(&self, to: Timestamp) -> Option<Timestamp> {
-        let after = TimerKey::before(Partition::FIRST, self.now.saturating_add(Millis(1)));
+        let after = TimerKey::before(self.now.saturating_add(Millis(1)));
         let view = self.view()?;
         let rows = view.timers(Some(after), to.saturating_add(Millis(1)), 1).expect("the time index");
         let jobs = view.delay_timers(after.wake_at, 1).expect("the delayed jobs").into_iter().map(|timer| timer.at);

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use campanile_model::{Level, NodeId, Partition};
+use campanile_model::{Level, NodeId};
 use campanile_seam::tls::Tls;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     pub node: NodeId,
-    /// The Raft group that the replica belongs to.
-    pub partition: Partition,
     /// The highest feature level that this node advertises, capped by its build. Holding the cluster at a level keeps a
     /// downgrade to an older build possible.
     pub max_level: Level,
@@ -40,7 +38,6 @@ impl ReplicaConfig {
     pub fn new(node: NodeId, cluster: BTreeMap<NodeId, String>, peer_listen: String, api_advertise: String) -> Self {
         Self {
             node,
-            partition: Partition::FIRST,
             max_level: Level::NEWEST,
             cluster,
             join: false,

@@ -9,7 +9,7 @@
 use std::io;
 use std::sync::Arc;
 
-use campanile_model::{NodeId, Partition};
+use campanile_model::NodeId;
 use campanile_seam::{self as seam, Supervisor};
 use campanile_store::engine::Disk;
 use campanile_store::{ReceivedSnapshot, Store};
@@ -28,24 +28,23 @@ const REASON_FILE: &str = "failure/reason.txt";
 const REPAIR_FILE: &str = "failure/repair";
 
 /// Reads every row of a disk on which no node runs.
-pub fn check(disk: &Arc<dyn Disk>, partition: Partition) -> Result<(), StartError> {
-    let log = verified_log(&**disk, partition)?;
-    let applied =
-        Store::open(disk.clone(), partition).and_then(|store| store.verify().and_then(|()| store.last_applied()));
+pub fn check(disk: &Arc<dyn Disk>) -> Result<(), StartError> {
+    let log = verified_log(&**disk)?;
+    let applied = Store::open(disk.clone()).and_then(|store| store.verify().and_then(|()| store.last_applied()));
     let (applied, _) = applied.map_err(|error| match error {
         campanile_store::StoreError::Io(error) => classify(error, Damage::State),
         error => Damage::State(error.to_string()).into(),
     })?;
-    match log.purged_index(partition)? {
+    match log.purged_index()? {
         purged if applied < purged => Err(StartError::StateLost { found: applied, purged }),
         _ => Ok(()),
     }
 }
 
 /// Reads every row of the log, and checks that none is missing at its end.
-fn verified_log(disk: &dyn Disk, partition: Partition) -> Result<StoppedLog, StartError> {
+fn verified_log(disk: &dyn Disk) -> Result<StoppedLog, StartError> {
     let log = StoppedLog::open(disk).map_err(|error| classify(error, Damage::Log))?;
-    let found = log.verify(partition).map_err(|error| classify(error, Damage::Log))?;
+    let found = log.verify().map_err(|error| classify(error, Damage::Log))?;
     let identity = crate::identity::read_stopped(disk)?;
     match (identity.refusal, identity.log_until) {
         (Some(refusal), _) => Err(StartError::Refused(refusal)),
@@ -77,8 +76,7 @@ pub(crate) async fn before_start(
     } else if let Some(reason) = disk.read_file(REASON_FILE)? {
         tracing::warn!(reason = %String::from_utf8_lossy(&reason), "this node has stopped for an error; reading all its data");
         let checked = disk.clone();
-        let partition = build.partition;
-        seam::run_blocking(move || check(&checked, partition)).await??;
+        seam::run_blocking(move || check(&checked)).await??;
         disk.remove_dir(MARKS)?;
     }
     let disk = disk.clone();
@@ -92,19 +90,18 @@ pub(crate) async fn before_start(
 
 /// Replaces the state. The old one stays until the new one is verified, and a crash leaves the request in place.
 async fn repair(disk: &Arc<dyn Disk>, config: &ReplicaConfig, build: &Build) -> Result<(), StartError> {
-    let partition = build.partition;
     let opened = disk.clone();
-    let log = seam::run_blocking(move || verified_log(&*opened, partition)).await??;
+    let log = seam::run_blocking(move || verified_log(&*opened)).await??;
     // The end of the log was checked with its rows.
     let contents = DiskContents { log: Some(u64::MAX), state: true };
     let identity = Identity::open(disk.clone(), config.node, build.clone(), contents)?;
-    let (peer, received) = fetch_from_any(disk, config, &identity, log.purged_index(partition)?).await?;
+    let (peer, received) = fetch_from_any(disk, config, &identity, log.purged_index()?).await?;
     let position = Position::decode(Some(&received.manifest().applied_meta)).map_err(io::Error::other)?;
     let applied = position.applied.ok_or_else(|| StartError::Repair(format!("node {peer} has no state")))?;
     let disk = disk.clone();
     let replace = move || -> Result<(), StartError> {
         received.replace_state(&*disk)?;
-        Ok(log.continue_from(partition, applied)?)
+        Ok(log.continue_from(applied)?)
     };
     seam::run_blocking(replace).await??;
     tracing::warn!(%peer, index = applied.index, "replaced the state with a peer's");

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use campanile_model::{NodeId, Partition};
+use campanile_model::NodeId;
 use campanile_seam::{self as seam, KnownHosts, tls::Tls};
 use campanile_store::engine::Disk;
 use serde::{Deserialize, Serialize};
@@ -103,7 +103,6 @@ pub struct DiskContents {
 /// The parts of a replica's identity that come from its build and configuration, not from its disk.
 #[derive(Clone)]
 pub struct Build {
-    pub partition: Partition,
     pub levels: Levels,
     /// The certificates with which nodes authenticate each other.
     pub tls: Option<Tls>,
@@ -171,10 +170,6 @@ impl Identity {
 
     pub fn node(&self) -> NodeId {
         self.node
-    }
-
-    pub fn partition(&self) -> Partition {
-        self.build.partition
     }
 
     pub fn levels(&self) -> &Levels {
@@ -261,7 +256,7 @@ mod tests {
     fn a_truncated_log_is_rejected() {
         let disk = MemDisk::new().attach();
         let open = |log| {
-            let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
+            let build = Build { levels: Levels::new(Level::NEWEST), tls: None };
             Identity::open(disk.clone(), NodeId(1), build, DiskContents { log, state: false })
         };
         let identity = open(None).unwrap();
@@ -280,7 +275,7 @@ mod tests {
         for file in [first, later.as_str()] {
             let disk = MemDisk::new().attach();
             disk.write_file(FILE, file.as_bytes()).unwrap();
-            let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
+            let build = Build { levels: Levels::new(Level::NEWEST), tls: None };
             let identity = Identity::open(disk, NodeId(1), build, DiskContents { log: Some(5), state: true }).unwrap();
             assert_eq!(identity.cluster(), Some(ClusterId(7)));
         }
@@ -290,7 +285,7 @@ mod tests {
     async fn members_and_a_refusal_outlast_a_restart() {
         let disk = MemDisk::new().attach();
         let open = || {
-            let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
+            let build = Build { levels: Levels::new(Level::NEWEST), tls: None };
             Identity::open(disk.clone(), NodeId(1), build, DiskContents { log: None, state: false })
         };
         let version = || read(&*disk).unwrap().unwrap().version;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use campanile_model::api::NodeLoad;
-use campanile_model::{Command, NodeId, Partition, Reply, RunId, WorkerName};
+use campanile_model::{Command, NodeId, Reply, RunId, WorkerName};
 use campanile_seam::{self as seam, Clock, Failure, Supervisor, Threads};
 use campanile_store::engine::{Disk, Statistic};
 use campanile_store::{Effect, Effects, Store};
@@ -169,10 +169,6 @@ impl Replica {
     /// Waits up to `timeout` until this node has applied `index`. Returns whether it has.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> bool {
         self.node.reads.wait_applied(index, timeout).await
-    }
-
-    pub fn partition(&self) -> Partition {
-        self.node.identity.partition()
     }
 
     pub fn levels(&self) -> &Levels {

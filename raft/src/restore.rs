@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use campanile_model::{
-    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Partition, Rule, TaskState, Timestamp,
-    codec,
+    BACKUP_QUEUE, CatchUpPolicy, ClusterStep, Command, Entry, Level, NodeId, Rule, TaskState, Timestamp, codec,
 };
 use campanile_store::engine::Disk;
 use campanile_store::{ClockReport, Loader, Loss, NextOccurrence, Repair, Store, StoreError, format_1};
@@ -26,7 +25,6 @@ use crate::types::{PeerNode, log_id};
 const INDEX_GAP: u64 = 1 << 30;
 /// A replayed batch that has grown to this is written.
 const BATCH_BYTES: usize = 4 << 20;
-const PARTITION: Partition = Partition::FIRST;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -104,7 +102,7 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result
     let mut applier = store.applier();
     let first = applied + u64::from(meta.is_some());
     let mut next = first;
-    let mut entries = log.entries(PARTITION, first).peekable();
+    let mut entries = log.entries(first).peekable();
     while let Some((index, entry)) = entries.next().transpose()? {
         if index != next {
             return Err(RestoreError::MissingEntry(next));
@@ -128,7 +126,7 @@ pub fn replay(copy: Arc<dyn Disk>, target: Arc<dyn Disk>, force: bool) -> Result
 }
 
 fn open_state(disk: Arc<dyn Disk>) -> Result<Store, RestoreError> {
-    let store = Store::open(disk, PARTITION)?;
+    let store = Store::open(disk)?;
     if store.level() > Level::NEWEST { Err(RestoreError::TooNew(store.level())) } else { Ok(store) }
 }
 
@@ -176,7 +174,7 @@ pub fn begin_cluster(
         seed.extend(store.view().digest()?.to_string().bytes());
     }
     let cluster = source.cluster.successor(&seed);
-    offline::begin_after(&*disk, PARTITION, last)?;
+    offline::begin_after(&*disk, last)?;
     let replaces = source.replaces.iter().copied().chain([source.cluster]).collect();
     identity::write_restored(&*disk, node, cluster, replaces, last.index)?;
     let view = store.view();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{Level, Partition};
+use campanile_model::Level;
 use campanile_store::Store;
 use campanile_store::engine::mem::MemDisk;
 use campanile_store::engine::{Batch, Disk, Family, Purpose};
@@ -23,7 +23,7 @@ use crate::types::{Entry, TypeConfig, Vote, log_id};
 use campanile_seam::Supervisor;
 
 fn build() -> Build {
-    Build { partition: Partition(3), levels: Levels::new(Level::NEWEST), tls: None }
+    Build { levels: Levels::new(Level::NEWEST), tls: None }
 }
 
 /// Opens both stores on a disk, as a replica does.
@@ -31,7 +31,7 @@ fn open(disk: Arc<dyn Disk>, supervisor: &Supervisor) -> (LogStore, StateMachine
     let metrics = Arc::new(Metrics::default());
     // A small cache, so that the suite reads from the disk too.
     let log = LogStore::open(disk.as_ref(), &build(), 256, metrics.clone(), supervisor.clone()).expect("open the log");
-    let store = Store::open(disk, build().partition).expect("open the state");
+    let store = Store::open(disk).expect("open the state");
     let publisher = Publisher::new(metrics.clone());
     let machine = StateMachine::start(store, build().levels, publisher, metrics, supervisor.clone())
         .expect("start the state machine");

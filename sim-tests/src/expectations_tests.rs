@@ -1,8 +1,7 @@
 //! Tests each expectation against histories that meet it and histories that violate it.
 
 use campanile_model::{
-    AttemptRecord, LogPosition, Millis, NodeId, OccurrenceId, Origin, Partition, Reason, RunId, TaskId, Timestamp,
-    Token,
+    AttemptRecord, LogPosition, Millis, NodeId, OccurrenceId, Origin, Reason, RunId, TaskId, Timestamp, Token,
 };
 
 use super::*;
@@ -41,7 +40,7 @@ fn history(events: Vec<(u64, Event)>) -> History {
 /// start.
 fn row(index: u64, fire: u64, state: RunState) -> Event {
     let due_at = Timestamp::from_millis(EPOCH + 1000);
-    let run = RunId::at(LogPosition::new(Partition::FIRST, fire, 0));
+    let run = RunId::at(LogPosition::new(fire, 0));
     Event::Run(RunRow {
         index,
         run,

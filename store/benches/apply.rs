@@ -5,9 +5,8 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use campanile_model::{
-    Command, Decision, Entry, FireItem, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeItem, Partition,
-    PreparedPut, PutMode, PutTask, Reply, Schedule, ShardId, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timer,
-    Timestamp,
+    Command, Decision, Entry, FireItem, HttpTarget, Json, Millis, Next, NodeId, Outcome, OutcomeItem, PreparedPut,
+    PutMode, PutTask, Reply, Schedule, ShardId, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timer, Timestamp,
 };
 use campanile_store::engine::{Disk, FsDisk, MemDisk};
 use campanile_store::schema::{self, TimerKey};
@@ -33,7 +32,7 @@ struct Harness {
 impl Harness {
     /// Creates a state with one node that owns all shards, and the recurring tasks.
     fn new(disk: Arc<dyn Disk>) -> Self {
-        let store = Store::open(disk, Partition::FIRST).expect("an empty disk");
+        let store = Store::open(disk).expect("an empty disk");
         let applier = store.applier();
         let mut harness = Self { _store: store, applier, index: 0, now: START, tasks: Vec::new(), next_task: 0 };
         let shards = (0..ShardId::COUNT).map(|shard| (ShardId(shard), NodeId(1))).collect();

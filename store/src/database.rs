@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use campanile_model::{LogPosition, Partition};
-
 use crate::engine::Engine;
 use crate::error::StoreResult;
 use crate::read_errors::ReadErrorReporter;
@@ -13,7 +11,6 @@ use crate::snapshot::Generation;
 
 /// An open state database. It lives until a snapshot has replaced it and its last reader is gone.
 pub(crate) struct Database {
-    pub partition: Partition,
     generation: Arc<Generation>,
     /// A lower bound on the ids of live runs, where scans can start. It holds in the state that it was found in, and in
     /// every later one.
@@ -22,10 +19,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    pub fn new(partition: Partition, generation: Arc<Generation>, read_errors: ReadErrorReporter) -> Self {
-        // An id starts with its partition, so this is the partition's lowest id.
-        let live_floor = AtomicU64::new(LogPosition::new(partition, 0, 0).0);
-        Self { partition, generation, live_floor, read_errors }
+    pub fn new(generation: Arc<Generation>, read_errors: ReadErrorReporter) -> Self {
+        Self { generation, live_floor: AtomicU64::new(0), read_errors }
     }
 
     pub fn engine(&self) -> &dyn Engine {
@@ -34,7 +29,7 @@ impl Database {
 
     /// Returns the last applied index and its Raft metadata, or `(0, None)` for an empty state.
     pub fn last_applied(&self) -> StoreResult<(u64, Option<Vec<u8>>)> {
-        let position = schema::applied_position(self.engine(), self.partition)?;
+        let position = schema::applied_position(self.engine())?;
         Ok(position.map_or((0, None), |position| (position.index, Some(position.applied_meta))))
     }
 }

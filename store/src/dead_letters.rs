@@ -8,7 +8,6 @@ use campanile_seam::knob;
 
 use crate::engine::Read;
 use crate::error::StoreResult;
-use crate::schema::Subspace;
 use crate::{legacy, schema};
 
 /// Returns whether a finished run is failed work, which stays until somebody deals with it.
@@ -82,7 +81,7 @@ pub(crate) fn is_kept(
     if !(is_unsettled || is_failure(run, Rule::KeptFailures.since())) || is_discarded(read, run, task)? {
         return Ok(false);
     }
-    let key_of = |queue| schema::subspace_key(run.id.place().partition(), Subspace::Queue, &task.namespace, queue);
+    let key_of = |queue| schema::queue_key(&task.namespace, queue);
     let (age, is_open) = match queue_of(run, Rule::KeptFailures.since()).map(key_of) {
         Some(queue) => {
             (retention_of(&queue)?, read.get(schema::NAMES, &schema::dead_letter_key(&queue, run.id))?.is_some())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Level, Partition, Secret, TaskSpec, split_sealed};
+use campanile_model::{Level, Secret, TaskSpec, split_sealed};
 
 use crate::engine::{Batch, Disk, Family, KeyValue, Read};
 use crate::error::{StoreError, StoreResult};
@@ -93,7 +93,7 @@ impl Loader {
     pub fn finish(self, index: u64) -> StoreResult<()> {
         let position = codec::encode(&AppliedPosition { index, applied_meta: Vec::new() }, Level::FIRST);
         let mut batch = Batch::default();
-        batch.put(schema::META, schema::meta_key(Partition::FIRST, schema::POSITION), position);
+        batch.put(schema::META, schema::meta_key(schema::POSITION), position);
         self.0.engine().write(batch)?;
         Ok(self.0.engine().flush()?)
     }

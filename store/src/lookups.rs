@@ -4,8 +4,8 @@ use std::ops::{Bound, Range};
 
 use campanile_model::json::Text;
 use campanile_model::{
-    IdempotencyRow, Json, Level, Origin, Overlap, Partition, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec,
-    TaskState, TaskStatus, Timestamp,
+    IdempotencyRow, Json, Level, Origin, Overlap, Reply, Rule, Run, RunId, RunState, TaskId, TaskSpec, TaskState,
+    TaskStatus, Timestamp,
 };
 
 use crate::engine::{Family, Read};
@@ -77,12 +77,11 @@ pub fn runs_among(read: &dyn Read, families: &[Family], ids: &[RunId]) -> StoreR
 /// Iterates over those of `ids` that have a row in `delayed`, `live` or `runs`.
 pub fn run_ids<'a>(
     read: &'a dyn Read,
-    partition: Partition,
     family: Family,
     ids: Range<RunId>,
     newest_first: bool,
 ) -> impl Iterator<Item = StoreResult<RunId>> + use<'a> {
-    let prefix = if family == schema::DELAYED { schema::delayed_job_prefix(partition).to_vec() } else { Vec::new() };
+    let prefix = if family == schema::DELAYED { schema::delayed_job_prefix().to_vec() } else { Vec::new() };
     let [lower, upper] = [ids.start, ids.end].map(|id| [&prefix[..], &schema::run_key(id)].concat());
     let rows = read.scan(family, Bound::Included(&lower), Bound::Excluded(&upper), newest_first);
     // Longer keys are run blobs.
@@ -224,7 +223,7 @@ pub fn work_needing_task(read: &dyn Read, task: &TaskState) -> StoreResult<Optio
     let counted = counts.into_iter().filter(|(count, ..)| *count > 0);
     let mut work: Vec<_> =
         counted.map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many })).collect();
-    let unsettled = schema::next_unsettled(read, task.id.place().partition(), &task.namespace, task.id)?;
+    let unsettled = schema::next_unsettled(read, &task.namespace, task.id)?;
     if let Some((_, run)) = unsettled.filter(|(id, _)| *id == task.id) {
         work.push(format!("run {run}, which has work in doubt or owes an undo"));
     }
@@ -238,7 +237,7 @@ fn one_time_failures(read: &dyn Read, task: &TaskState) -> StoreResult<u64> {
     const OLDEST_ENTRIES: usize = 100;
 
     let mut runs = Vec::from_iter(task.one_shot_run.map(|(_, run)| run));
-    let has_failures = schema::job_counts(read, task.id.place().partition(), &task.namespace)?.failed > 0;
+    let has_failures = schema::job_counts(read, &task.namespace)?.failed > 0;
     if has_failures && (task.one_shot || task.version > 1) {
         let entries = schema::oldest_ledger_rows(read, task.id, OLDEST_ENTRIES)?;
         runs.extend(entries.iter().filter(|(key, _)| key.origin == Origin::Schedule).filter_map(|(_, row)| row.run()));

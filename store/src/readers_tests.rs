@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
-use campanile_model::{Entry, Partition};
+use campanile_model::Entry;
 use futures::future::BoxFuture;
 
 use crate::apply::testing::at;
@@ -31,7 +31,7 @@ impl ReaderProbe {
         if let Some(shared) = self.shared.get().and_then(Weak::upgrade) {
             let mut current = shared.current.try_lock().expect("a reader would block on disk I/O");
             let view = current.view();
-            let position = schema::applied_position(view.read(), Partition::FIRST).unwrap();
+            let position = schema::applied_position(view.read()).unwrap();
             assert_eq!(
                 position.map_or(0, |position| position.index),
                 view.index(),
@@ -142,7 +142,7 @@ impl Disk for ProbedDisk {
 fn probed_store() -> (Store, ReaderProbe) {
     let probe = ReaderProbe::default();
     let disk = ProbedDisk { disk: MemDisk::new().attach(), probe: probe.clone() };
-    let store = Store::open(Arc::new(disk), Partition::FIRST).unwrap();
+    let store = Store::open(Arc::new(disk)).unwrap();
     probe.shared.set(Arc::downgrade(&store.shared)).unwrap();
     (store, probe)
 }
@@ -202,7 +202,7 @@ fn commits_continue_during_a_snapshot_and_its_index_is_exact() {
     assert_eq!(store.last_applied().unwrap(), (3, Some(b"too late".to_vec())));
     assert_eq!((snapshot.manifest().index, snapshot.manifest().applied_meta.as_slice()), (2, &b"copied"[..]));
 
-    let other = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+    let other = Store::open(MemDisk::new().attach()).unwrap();
     other.applier().install_snapshot(transfer(&snapshot, &other)).unwrap();
     assert_eq!(
         other.last_applied().unwrap(),

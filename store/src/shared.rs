@@ -4,14 +4,13 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use campanile_model::Partition;
 use campanile_seam::planted;
 
 use crate::database::Database;
 use crate::engine::{Batch, Disk, Family, Op};
 use crate::error::{StoreError, StoreResult};
 use crate::read_errors::ReadErrorReporter;
-use crate::schema::{self, Globals};
+use crate::schema::{self, Globals, PARTITION};
 use crate::snapshot::{Generation, ReceivedSnapshot, Snapshots};
 use crate::view::View;
 
@@ -42,21 +41,17 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    pub fn open(
-        partition: Partition,
-        generation: Arc<Generation>,
-        read_errors: ReadErrorReporter,
-    ) -> StoreResult<Self> {
-        let database = Arc::new(Database::new(partition, generation, read_errors));
-        let position = schema::applied_position(database.engine(), partition)?;
+    pub fn open(generation: Arc<Generation>, read_errors: ReadErrorReporter) -> StoreResult<Self> {
+        let database = Arc::new(Database::new(generation, read_errors));
+        let position = schema::applied_position(database.engine())?;
         if position.is_none()
             && let Some(row) = database.engine().scan(schema::META, Bound::Unbounded, Bound::Unbounded, false).next()
         {
             let stored = row?.0.first().copied().unwrap_or_default();
-            return Err(StoreError::Corrupt(format!("the database belongs to partition {stored}, not {partition}")));
+            return Err(StoreError::Corrupt(format!("the database belongs to partition {stored}, not {PARTITION}")));
         }
         let index = position.map_or(0, |position| position.index);
-        let globals = schema::globals(database.engine(), partition)?;
+        let globals = schema::globals(database.engine())?;
         Ok(Self { database, index, globals, view: None })
     }
 
@@ -111,10 +106,10 @@ impl Shared {
         let generation = self.snapshots.install(received)?;
         if planted!(SnapshotWithoutKeys) {
             let mut batch = Batch::default();
-            batch.delete_range(schema::IDEM, vec![old.partition.0], vec![old.partition.0 + 1]);
+            batch.delete_range(schema::IDEM, vec![PARTITION], vec![PARTITION + 1]);
             generation.engine().write(batch)?;
         }
-        let new = Current::open(old.partition, generation, old.read_errors.clone())?;
+        let new = Current::open(generation, old.read_errors.clone())?;
         // Drop the old state after the lock is released, because dropping it may delete its files.
         let _replaced = std::mem::replace(&mut *self.current(), new);
         Ok(())

@@ -21,10 +21,10 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the state of a partition on this disk, or creates an empty one.
-    pub fn open(disk: Arc<dyn Disk>, partition: Partition) -> StoreResult<Self> {
+    /// Opens the state on this disk, or creates an empty one.
+    pub fn open(disk: Arc<dyn Disk>) -> StoreResult<Self> {
         let (snapshots, generation) = Snapshots::open(disk.clone(), &schema::FAMILIES)?;
-        let current = Mutex::new(Current::open(partition, generation, ReadErrorReporter::default())?);
+        let current = Mutex::new(Current::open(generation, ReadErrorReporter::default())?);
         let applier_taken = AtomicBool::new(false);
         Ok(Self {
             shared: Arc::new(Shared {
@@ -42,10 +42,6 @@ impl Store {
     /// listener is kept.
     pub fn on_failed_read(&self, listener: impl Fn(&std::io::Error) + Send + Sync + 'static) {
         self.shared.database().read_errors.listen(listener);
-    }
-
-    pub fn partition(&self) -> Partition {
-        self.shared.database().partition
     }
 
     /// Returns the feature level of the last committed state.
@@ -124,10 +120,10 @@ impl Store {
             return Ok(latest);
         }
         let database = self.shared.database();
-        self.shared.snapshots.take(database.engine(), database.partition, |copy| {
+        self.shared.snapshots.take(database.engine(), |copy| {
             // The manifest's checksums are of the files as they are now, damaged or not.
             database.read_errors.report(copy.verify(&schema::FAMILIES))?;
-            let position = schema::applied_position(copy, database.partition)?.unwrap_or_default();
+            let position = schema::applied_position(copy)?.unwrap_or_default();
             Ok((position.index, position.applied_meta))
         })
     }
@@ -139,11 +135,11 @@ impl Store {
 
     /// Starts receiving the snapshot that a peer's manifest describes.
     pub fn receive_snapshot(&self, manifest: Manifest) -> StoreResult<IncomingSnapshot> {
-        let partition = self.partition();
-        if manifest.partition != partition {
+        if manifest.partition != Partition::FIRST {
             return Err(StoreError::SnapshotRejected(format!(
-                "the snapshot is of partition {}, but this store holds partition {partition}",
-                manifest.partition
+                "the snapshot is of partition {}, but this store holds partition {}",
+                manifest.partition,
+                Partition::FIRST
             )));
         }
         self.shared.snapshots.receive(manifest)
@@ -220,7 +216,7 @@ mod tests {
     #[test]
     fn flushed_state_survives_a_power_failure() {
         let hardware = crate::engine::MemDisk::new();
-        let store = Store::open(hardware.attach(), Partition::FIRST).unwrap();
+        let store = Store::open(hardware.attach()).unwrap();
         let mut applier = store.applier();
         let mut apply = |index| {
             applier.apply(index, &Entry { time: at(1), commands: Vec::new() }).unwrap();
@@ -230,10 +226,7 @@ mod tests {
         assert_eq!(store.flush().unwrap(), (1, Some(b"mark".to_vec())));
         apply(2);
         hardware.power_off();
-        assert_eq!(
-            Store::open(hardware.attach(), Partition::FIRST).unwrap().last_applied().unwrap(),
-            (1, Some(b"mark".to_vec()))
-        );
+        assert_eq!(Store::open(hardware.attach()).unwrap().last_applied().unwrap(), (1, Some(b"mark".to_vec())));
     }
 
     #[test]
@@ -244,7 +237,7 @@ mod tests {
         let disk = m.store.disk().clone();
         let index = m.index;
         drop(m);
-        let store = Store::open(disk, Partition::FIRST).unwrap();
+        let store = Store::open(disk).unwrap();
         assert_eq!((store.view().index(), store.view().digest().unwrap()), (index, digest));
         assert!(store.view().task(id).unwrap().is_some());
     }

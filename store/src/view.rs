@@ -29,9 +29,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use campanile_model::{
-    AccessToken, CompleteItem, CompleteReply, Counts, IdempotencyRow, Json, Level, Namespace, NodeState, Partition,
-    Queue, Role, Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer, Timestamp, WaitQueue,
-    WakeTimer, WorkerName, WorkerState, limits, parse_private_queue,
+    AccessToken, CompleteItem, CompleteReply, Counts, IdempotencyRow, Json, Level, Namespace, NodeState, Queue, Role,
+    Run, RunId, Secret, ShardTable, TaskId, TaskName, TaskSpec, TaskState, Timer, Timestamp, WaitQueue, WakeTimer,
+    WorkerName, WorkerState, limits, parse_private_queue,
 };
 
 pub use claimable::Claimable;
@@ -125,10 +125,6 @@ impl View {
         self.inner.read.as_ref()
     }
 
-    pub fn partition(&self) -> Partition {
-        self.inner.database.partition
-    }
-
     /// Returns the feature level of this state.
     pub fn level(&self) -> Level {
         self.inner.globals.level
@@ -146,13 +142,13 @@ impl View {
 
     /// Finds a task by name, or by the text of its id. Ignores deleted tasks.
     pub fn find_task(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
-        let key = schema::namespaced_key(self.partition(), &name.namespace, &name.name);
-        self.cached(|cache| &mut cache.tasks, key, |read, _| schema::find_task(read, self.partition(), name))
+        let key = schema::namespaced_key(&name.namespace, &name.name);
+        self.cached(|cache| &mut cache.tasks, key, |read, _| schema::find_task(read, name))
     }
 
     /// Finds a deleted task whose runs are still being cancelled, by name or by the text of its id.
     pub fn task_being_deleted(&self, name: &TaskName) -> StoreResult<Option<TaskState>> {
-        let Some(task) = schema::find_any_task(self.read(), self.partition(), name)? else { return Ok(None) };
+        let Some(task) = schema::find_any_task(self.read(), name)? else { return Ok(None) };
         Ok(schema::deletion(self.read(), task.id)?.map(|_| task))
     }
 
@@ -250,7 +246,7 @@ impl View {
         if from_start && max > 0 {
             let first = runs.first().map_or(self.next_run_id(), |run| run.id);
             // A delayed job keeps its id when it becomes live.
-            let delayed = schema::delayed_jobs(self.read(), self.partition(), floor, first, false).next();
+            let delayed = schema::delayed_jobs(self.read(), floor, first, false).next();
             let first = delayed.transpose()?.map_or(first, |job| job.id);
             self.inner.database.live_floor.fetch_max(first.0, Ordering::AcqRel);
         }
@@ -275,13 +271,13 @@ impl View {
 
     /// Reads at most `max` timers after `after` and before `until`, in key order. Includes stale timers.
     pub fn timers(&self, after: Option<TimerKey>, until: Timestamp, max: usize) -> StoreResult<Vec<TimerRow>> {
-        let trimmed = schema::instant_prefix(self.partition(), self.timers_trimmed_until()).to_vec();
+        let trimmed = schema::instant_prefix(self.timers_trimmed_until()).to_vec();
         let after = after.map(schema::timer_key);
         let lower = match &after {
             Some(after) if *after >= trimmed => Bound::Excluded(after.as_slice()),
             _ => Bound::Included(trimmed.as_slice()),
         };
-        let upper = schema::instant_prefix(self.partition(), until);
+        let upper = schema::instant_prefix(until);
         let rows = self.read().scan(schema::TIME, lower, Bound::Excluded(&upper), false);
         rows.take(max).map(|row| schema::decode_timer_row(row?)).collect()
     }
@@ -326,11 +322,11 @@ impl View {
     }
 
     pub fn shards(&self) -> StoreResult<ShardTable> {
-        schema::shards(self.read(), self.partition())
+        schema::shards(self.read())
     }
 
     pub fn idempotency(&self, namespace: &str, key: &str) -> StoreResult<Option<IdempotencyRow>> {
-        schema::idempotency(self.read(), &schema::namespaced_key(self.partition(), namespace, key))
+        schema::idempotency(self.read(), &schema::namespaced_key(namespace, key))
     }
 
     /// Returns the runs listed in a lease timer, or no runs if the timer has been removed.
@@ -339,7 +335,7 @@ impl View {
     }
 
     pub fn queue(&self, namespace: &str, queue: &str) -> StoreResult<Option<Queue>> {
-        let key = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         self.cached(|cache| &mut cache.queues, key, schema::queue)
     }
 
@@ -354,7 +350,7 @@ impl View {
     /// Reads a namespace's queues by name, excluding workers' private queues. [`campanile_model::limits::QUEUES`]
     /// bounds their number.
     pub fn queues(&self, namespace: &str) -> StoreResult<BTreeMap<String, Queue>> {
-        let prefix = schema::subspace_key(self.partition(), Subspace::Queue, namespace, "");
+        let prefix = schema::queue_key(namespace, "");
         let rows = schema::queues(self.read(), &prefix)?.into_iter();
         let named = rows.filter_map(|(key, queue)| Some((schema::parse_subspace_key(&key)?.1.to_owned(), queue)));
         Ok(named.filter(|(name, _)| parse_private_queue(name).is_none()).collect())
@@ -362,7 +358,7 @@ impl View {
 
     /// Reads the first `max` queues of all namespaces, ordered by namespace and name.
     pub fn first_queues(&self, max: usize) -> StoreResult<Vec<(String, String, Queue)>> {
-        let rows = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Queue));
+        let rows = schema::scan_names(self.read(), &schema::subspace_prefix(Subspace::Queue));
         rows.take(max)
             .map(|row| {
                 let (key, value) = row?;
@@ -375,12 +371,12 @@ impl View {
 
     /// Reads the wait queue of a `concurrency` key.
     pub fn concurrency_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
-        schema::wait_queue(self.read(), &schema::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
+        schema::wait_queue(self.read(), &schema::subspace_key(Subspace::WaitQueue, namespace, key))
     }
 
     /// Returns the first run of each priority in the wait queue of a `concurrency` key, highest priority first.
     pub fn wait_queue_heads(&self, namespace: &str, key: &str) -> StoreResult<Vec<Run>> {
-        self.heads_of(&schema::subspace_key(self.partition(), Subspace::WaitQueue, namespace, key))
+        self.heads_of(&schema::subspace_key(Subspace::WaitQueue, namespace, key))
     }
 
     /// Like [`Self::wait_queue_heads`], for the runs that share both the `concurrency` and the `rate_limit` key of
@@ -389,7 +385,7 @@ impl View {
         let flow = run.flow.as_deref();
         let limits = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?, flow.flow.rate.as_ref()?)));
         let Some((flow, concurrency, rate)) = limits else { return Ok(Vec::new()) };
-        self.heads_of(&schema::combined_wait_queue_key(self.partition(), &flow.namespace, &concurrency.key, &rate.key))
+        self.heads_of(&schema::combined_wait_queue_key(&flow.namespace, &concurrency.key, &rate.key))
     }
 
     fn heads_of(&self, queue_key: &[u8]) -> StoreResult<Vec<Run>> {
@@ -410,7 +406,7 @@ impl View {
 
     /// Reads the wait queue of a `rate_limit` key.
     pub fn rate_wait_queue(&self, namespace: &str, key: &str) -> StoreResult<WaitQueue> {
-        schema::wait_queue(self.read(), &schema::rate_wait_queue_key(self.partition(), namespace, key))
+        schema::wait_queue(self.read(), &schema::rate_wait_queue_key(namespace, key))
     }
 
     /// Returns whether the run's timer at `at` is the wake-up timer of its wait queue.
@@ -425,29 +421,26 @@ impl View {
     }
 
     pub fn token(&self, name: &str) -> StoreResult<Option<AccessToken>> {
-        let key = schema::subspace_key(self.partition(), Subspace::Token, "", name);
+        let key = schema::subspace_key(Subspace::Token, "", name);
         self.cached(|cache| &mut cache.tokens, key, schema::token)
     }
 
     pub fn secret(&self, namespace: &str, name: &str) -> StoreResult<Option<Secret>> {
-        schema::secret(self.read(), &schema::subspace_key(self.partition(), Subspace::Secret, namespace, name))
+        schema::secret(self.read(), &schema::subspace_key(Subspace::Secret, namespace, name))
     }
 
     /// Reads a user-defined role.
     pub fn role(&self, name: &str) -> StoreResult<Option<Role>> {
-        schema::role(self.read(), &schema::subspace_key(self.partition(), Subspace::Role, "", name))
+        schema::role(self.read(), &schema::subspace_key(Subspace::Role, "", name))
     }
 
     /// Reads the secret that replaced those of a token defined in the nodes' token files.
     pub fn token_replacement(&self, name: &str) -> StoreResult<Option<campanile_model::Replacement>> {
-        schema::token_replacement(self.read(), self.partition(), name)
+        schema::token_replacement(self.read(), name)
     }
 
     pub fn worker(&self, worker: &WorkerName) -> StoreResult<Option<WorkerState>> {
-        schema::worker(
-            self.read(),
-            &schema::subspace_key(self.partition(), Subspace::Worker, &worker.namespace, &worker.name),
-        )
+        schema::worker(self.read(), &schema::worker_key(&worker.namespace, &worker.name))
     }
 
     /// Reads a value stored next to a run, if it still exists.
@@ -465,13 +458,8 @@ impl View {
     }
 
     pub fn namespace(&self, name: &str) -> StoreResult<Option<Namespace>> {
-        let partition = self.partition();
         let globals = &self.inner.globals;
-        self.cached(
-            |cache| &mut cache.namespaces,
-            name.into(),
-            |read, _| schema::namespace(read, partition, globals, name),
-        )
+        self.cached(|cache| &mut cache.namespaces, name.into(), |read, _| schema::namespace(read, globals, name))
     }
 
     /// Reads all namespaces by name. [`campanile_model::limits::NAMESPACES`] bounds their number.

@@ -58,7 +58,6 @@ pub struct LogStore {
 }
 
 struct Shared {
-    partition: Partition,
     levels: Levels,
     engine: Arc<dyn Engine>,
     cache: Mutex<Cache>,
@@ -82,7 +81,7 @@ impl Shared {
 }
 
 impl LogStore {
-    /// Opens a partition's log on this disk and starts its writer.
+    /// Opens the log on this disk and starts its writer.
     pub fn open(
         disk: &dyn Disk,
         build: &Build,
@@ -97,14 +96,14 @@ impl LogStore {
                  OLD_DIR --data NEW_DIR --node N --cluster SPEC`, from the same OLD_DIR for every node",
             ));
         }
-        let Build { partition, levels, .. } = build.clone();
+        let Build { levels, .. } = build.clone();
         let read_id = |name: &[u8]| -> io::Result<Option<LogId>> {
-            let Some(bytes) = engine.get(META, &meta_key(partition, name))? else { return Ok(None) };
+            let Some(bytes) = engine.get(META, &meta_key(name))? else { return Ok(None) };
             Ok(Some(codec::decode::<StoredLogId>(&strip_checksum(&bytes)?).map_err(corrupt)?.into()))
         };
         let purged = read_id(KEY_PURGED)?;
         let committed = read_id(KEY_COMMITTED)?;
-        let vote = match engine.get(META, &meta_key(partition, KEY_VOTE))? {
+        let vote = match engine.get(META, &meta_key(KEY_VOTE))? {
             None => None,
             Some(bytes) => {
                 let mut vote: StoredVote = codec::decode(&strip_checksum(&bytes)?).map_err(corrupt)?;
@@ -115,24 +114,23 @@ impl LogStore {
                 Some(vote.into())
             }
         };
-        let first = entry_key(partition, 0);
-        let end = entry_key(partition, u64::MAX);
+        let first = entry_key(0);
+        let end = entry_key(u64::MAX);
         let entries = |reverse| engine.scan(ENTRIES, Bound::Included(&first), Bound::Included(&end), reverse);
         let newest = entries(true).next().transpose()?;
         let last = match newest {
             None => purged,
-            Some((key, record)) => Some(decode_row(partition, &key, record)?.log_id).max(purged),
+            Some((key, record)) => Some(decode_row(&key, record)?.log_id).max(purged),
         };
         let oldest = entries(false).next().transpose()?;
         let begin = match oldest {
-            Some((key, record)) => decode_row(partition, &key, record)?.log_id.index,
+            Some((key, record)) => decode_row(&key, record)?.log_id.index,
             None => 0,
         };
         // A purge that a power failure undid leaves old entries in front. They stay hidden.
         let begin = begin.max(purged.map_or(0, |purged| purged.index + 1));
         let cache = Cache::new(cache_bytes, begin, purged, last, vote, committed);
         let shared = Arc::new(Shared {
-            partition,
             levels,
             engine,
             cache: Mutex::new(cache),
@@ -151,7 +149,7 @@ impl LogStore {
     /// durable with the next sync.
     pub fn owner(&self, node: NodeId) -> io::Result<NodeId> {
         let engine = &self.shared.engine;
-        let key = meta_key(self.shared.partition, KEY_OWNER);
+        let key = meta_key(KEY_OWNER);
         if let Some(bytes) = engine.get(META, &key)?.filter(|_| !self.is_empty()) {
             return Ok(NodeId(codec::decode::<StoredOwner>(&strip_checksum(&bytes)?).map_err(corrupt)?.node));
         }
@@ -172,11 +170,7 @@ impl LogStore {
         let shared = self.shared.clone();
         let flush = move || {
             // The vote is always written before any entry, so checking for it is enough.
-            let written = shared
-                .engine
-                .get(META, &meta_key(shared.partition, KEY_VOTE))
-                .map_err(|error| shared.fail(error))?
-                .is_some();
+            let written = shared.engine.get(META, &meta_key(KEY_VOTE)).map_err(|error| shared.fail(error))?.is_some();
             if written {
                 shared.engine.flush().map_err(|error| shared.fail(error))?;
             }
@@ -314,8 +308,8 @@ impl LogStore {
 
 impl Shared {
     fn read_disk(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let lower = entry_key(self.partition, start);
-        let upper = entry_key(self.partition, end);
+        let lower = entry_key(start);
+        let upper = entry_key(end);
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         for row in self.engine.scan(ENTRIES, Bound::Included(&lower), Bound::Excluded(&upper), false) {
@@ -324,7 +318,7 @@ impl Shared {
             if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
-            let entry = decode_row(self.partition, &key, record).map_err(|error| self.fail(error))?;
+            let entry = decode_row(&key, record).map_err(|error| self.fail(error))?;
             let expected = entries.last().map_or(start, |last| last.log_id.index + 1);
             if entry.log_id.index != expected {
                 return self.missing(expected, entries);
@@ -442,22 +436,21 @@ fn corrupt(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// Returns the key of an entry: its partition, then its index, so that one database can hold the logs of all
-/// partitions.
-fn entry_key(partition: Partition, index: u64) -> [u8; 9] {
-    let mut key = [partition.0; 9];
+/// Returns the key of an entry: the partition, then its index.
+fn entry_key(index: u64) -> [u8; 9] {
+    let mut key = [Partition::FIRST.0; 9];
     key[1..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
 /// Returns the key of a metadata row.
-fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
-    [&[partition.0], name].concat()
+fn meta_key(name: &[u8]) -> Vec<u8> {
+    [&[Partition::FIRST.0], name].concat()
 }
 
-fn decode_row(partition: Partition, key: &[u8], record: Vec<u8>) -> io::Result<Entry> {
+fn decode_row(key: &[u8], record: Vec<u8>) -> io::Result<Entry> {
     let entry = encoding::decode_record(Bytes::from(record)).map_err(corrupt)?;
-    if key != entry_key(partition, entry.log_id.index) {
+    if key != entry_key(entry.log_id.index) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("log entry {} is stored under the wrong key {key:?}", entry.log_id.index),

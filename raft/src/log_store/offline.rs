@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use campanile_model::{Entry, Level, Partition, codec};
+use campanile_model::{Entry, Level, codec};
 use campanile_store::engine::{Batch, Disk, Engine, Purpose};
 use campanile_store::format_1;
 
@@ -35,23 +35,23 @@ impl StoppedLog {
         Ok(Self { is_format_1: is_format_1(&*engine)?, engine })
     }
 
-    fn meta<T: codec::Versioned>(&self, partition: Partition, name: &[u8]) -> io::Result<Option<T>> {
-        let Some(bytes) = self.engine.get(META, &meta_key(partition, name))? else { return Ok(None) };
+    fn meta<T: codec::Versioned>(&self, name: &[u8]) -> io::Result<Option<T>> {
+        let Some(bytes) = self.engine.get(META, &meta_key(name))? else { return Ok(None) };
         codec::decode(&strip_checksum(&bytes)?).map(Some).map_err(corrupt)
     }
 
-    pub fn purged_index(&self, partition: Partition) -> io::Result<u64> {
-        Ok(self.meta::<StoredLogId>(partition, KEY_PURGED)?.map_or(0, |purged| purged.index))
+    pub fn purged_index(&self) -> io::Result<u64> {
+        Ok(self.meta::<StoredLogId>(KEY_PURGED)?.map_or(0, |purged| purged.index))
     }
 
     /// Reads the vote and every entry, checks that no entry is missing before the last, and returns the last index.
-    pub fn verify(&self, partition: Partition) -> io::Result<u64> {
+    pub fn verify(&self) -> io::Result<u64> {
         self.engine.verify(&[ENTRIES, META])?;
-        self.meta::<StoredVote>(partition, KEY_VOTE)?;
-        let mut last = self.purged_index(partition)?;
+        self.meta::<StoredVote>(KEY_VOTE)?;
+        let mut last = self.purged_index()?;
         for row in self.engine.scan(ENTRIES, Bound::Unbounded, Bound::Unbounded, false) {
             let (key, record) = row?;
-            let index = decode_row(partition, &key, record)?.log_id.index;
+            let index = decode_row(&key, record)?.log_id.index;
             // A purge that a power failure undid leaves old entries in front.
             if index > last + 1 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {} is missing", last + 1)));
@@ -63,29 +63,29 @@ impl StoppedLog {
 
     /// Fits the log to a state that has applied the committed entry `applied`. If the log lacks that entry, each of its
     /// own is either in that state or was never committed.
-    pub fn continue_from(&self, partition: Partition, applied: LogId) -> io::Result<()> {
-        let key = entry_key(partition, applied.index);
-        let own = self.engine.get(ENTRIES, &key)?.map(|record| decode_row(partition, &key, record)).transpose()?;
-        if own.is_some_and(|own| own.log_id == applied) || self.purged_index(partition)? == applied.index {
+    pub fn continue_from(&self, applied: LogId) -> io::Result<()> {
+        let key = entry_key(applied.index);
+        let own = self.engine.get(ENTRIES, &key)?.map(|record| decode_row(&key, record)).transpose()?;
+        if own.is_some_and(|own| own.log_id == applied) || self.purged_index()? == applied.index {
             return Ok(());
         }
         let applied = StoredLogId::from(applied);
         let mut batch = Batch::default();
-        batch.delete_range(ENTRIES, entry_key(partition, 0).to_vec(), entry_key(partition, u64::MAX).to_vec());
-        batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&applied, Level::BASELINE)));
+        batch.delete_range(ENTRIES, entry_key(0).to_vec(), entry_key(u64::MAX).to_vec());
+        batch.put(META, meta_key(KEY_PURGED), add_checksum(codec::encode(&applied, Level::BASELINE)));
         // A log is never ahead of its vote.
-        if self.meta::<StoredVote>(partition, KEY_VOTE)?.is_none_or(|vote| vote.term < applied.term) {
+        if self.meta::<StoredVote>(KEY_VOTE)?.is_none_or(|vote| vote.term < applied.term) {
             let vote = StoredVote { term: applied.term, node: 0, committed: false };
-            batch.put(META, meta_key(partition, KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
+            batch.put(META, meta_key(KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
         }
         self.engine.write(batch)?;
         self.engine.flush()
     }
 
     /// Returns the entries from an index on, each with its index. Raft's own entries are `None`.
-    pub fn entries(&self, partition: Partition, from: u64) -> impl Iterator<Item = io::Result<(u64, Option<Entry>)>> {
+    pub fn entries(&self, from: u64) -> impl Iterator<Item = io::Result<(u64, Option<Entry>)>> {
         let key = |index: u64| {
-            if self.is_format_1 { index.to_be_bytes().to_vec() } else { entry_key(partition, index).to_vec() }
+            if self.is_format_1 { index.to_be_bytes().to_vec() } else { entry_key(index).to_vec() }
         };
         let decode = if self.is_format_1 { format_1::decode_entry } else { codec::decode };
         let rows = self.engine.scan(ENTRIES, Bound::Included(&key(from)), Bound::Included(&key(u64::MAX)), false);
@@ -97,13 +97,13 @@ impl StoppedLog {
 }
 
 /// Writes an empty log that continues after `last`, with a vote for no node.
-pub fn begin_after(disk: &dyn Disk, partition: Partition, last: LogId) -> io::Result<()> {
+pub fn begin_after(disk: &dyn Disk, last: LogId) -> io::Result<()> {
     let engine = open(disk)?;
     let last = StoredLogId::from(last);
     let mut batch = Batch::default();
     let vote = StoredVote { term: last.term + 1, node: 0, committed: false };
-    batch.put(META, meta_key(partition, KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
-    batch.put(META, meta_key(partition, KEY_PURGED), add_checksum(codec::encode(&last, Level::BASELINE)));
+    batch.put(META, meta_key(KEY_VOTE), add_checksum(codec::encode(&vote, Level::BASELINE)));
+    batch.put(META, meta_key(KEY_PURGED), add_checksum(codec::encode(&last, Level::BASELINE)));
     engine.write(batch)?;
     engine.flush()
 }
@@ -120,17 +120,17 @@ mod tests {
     fn entries_must_follow_the_purged_one_without_a_gap() {
         let verify = |indexes: &[u64]| {
             let disk = MemDisk::new().attach();
-            begin_after(&*disk, Partition::FIRST, log_id(1, 5)).unwrap();
+            begin_after(&*disk, log_id(1, 5)).unwrap();
             let log = StoppedLog::open(&*disk).unwrap();
             let mut batch = Batch::default();
             for index in indexes {
                 let entry = crate::types::Entry { log_id: log_id(1, *index), payload: EntryPayload::Blank };
                 let mut record = Vec::new();
                 encoding::encode_record(&entry, Level::BASELINE, &mut record);
-                batch.put(ENTRIES, entry_key(Partition::FIRST, *index).to_vec(), record);
+                batch.put(ENTRIES, entry_key(*index).to_vec(), record);
             }
             log.engine.write(batch).unwrap();
-            log.verify(Partition::FIRST).map_err(|error| error.to_string())
+            log.verify().map_err(|error| error.to_string())
         };
         assert_eq!(verify(&[2, 6, 7]), Ok(7));
         assert_eq!(verify(&[7, 8]), Err("entry 6 is missing".to_owned()));

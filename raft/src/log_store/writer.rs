@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use campanile_model::Level;
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Level, Partition};
 use campanile_seam::clock::instant;
 use campanile_seam::{knob, planted, sometimes};
 use campanile_store::engine::Batch;
@@ -56,7 +56,6 @@ enum Waiter {
 
 /// Jobs that share one write and one fsync.
 struct Group {
-    partition: Partition,
     level: Level,
     batch: Batch,
     bytes: usize,
@@ -72,7 +71,6 @@ struct Group {
 impl Group {
     fn new(shared: &Shared) -> Self {
         Self {
-            partition: shared.partition,
             level: shared.levels.current(),
             batch: Batch::default(),
             bytes: 0,
@@ -87,7 +85,7 @@ impl Group {
 
     /// Adds a metadata row.
     fn put_meta<T: Versioned>(&mut self, name: &[u8], row: &T) {
-        self.batch.put(META, meta_key(self.partition, name), add_checksum(codec::encode(row, self.level)));
+        self.batch.put(META, meta_key(name), add_checksum(codec::encode(row, self.level)));
     }
 
     fn add(&mut self, job: Job) {
@@ -97,7 +95,7 @@ impl Group {
                     let mut record = Vec::with_capacity(encoding::record_bytes(entry));
                     encoding::encode_record(entry, self.level, &mut record);
                     self.bytes += record.len();
-                    self.batch.put(ENTRIES, entry_key(self.partition, entry.log_id.index).to_vec(), record);
+                    self.batch.put(ENTRIES, entry_key(entry.log_id.index).to_vec(), record);
                 }
                 self.appended += entries.len() as u64;
                 self.end = entries.last().map(|entry| entry.log_id.index).or(self.end);
@@ -127,7 +125,7 @@ impl Group {
 
     /// Removes the entries of `[from, end)`.
     fn remove(&mut self, from: u64, end: u64) {
-        let key = |index| entry_key(self.partition, index).to_vec();
+        let key = |index| entry_key(index).to_vec();
         self.batch.delete_range(ENTRIES, key(from), key(end));
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Level, NodeId};
+use campanile_model::{Level, NodeId, Partition};
 use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
@@ -245,7 +245,7 @@ impl Channel {
         let cluster = inner.identity.cluster().map_or_else(|| "none".to_owned(), |cluster| cluster.to_string());
         Request::post(format!("http://{}{}", inner.address, call.path))
             .header(HEADER_LEVELS, inner.identity.levels().range().to_string())
-            .header(HEADER_PARTITION, u16::from(inner.identity.partition().0))
+            .header(HEADER_PARTITION, u16::from(Partition::FIRST.0))
             .header(HEADER_CLUSTER, cluster)
             .header(HEADER_FROM, inner.identity.node().0)
             .header(HEADER_TO, inner.to.0)
@@ -426,7 +426,6 @@ impl Drop for SilenceGuard<'_> {
 
 #[cfg(all(test, not(madsim)))]
 mod tests {
-    use campanile_model::Partition;
     use campanile_seam::tls::{Tls, TlsFiles};
     use campanile_store::engine::mem::MemDisk;
     use tokio::io::AsyncReadExt;
@@ -440,7 +439,7 @@ mod tests {
 
     /// Returns a channel from node 1 to node 2.
     fn channel(tls: Option<Tls>, address: String) -> Channel {
-        let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls };
+        let build = Build { levels: Levels::new(Level::NEWEST), tls };
         let identity =
             Identity::open(MemDisk::new().attach(), NodeId(1), build, DiskContents { log: None, state: false })
                 .unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use campanile_model::{Level, NodeId, Partition};
+use campanile_model::{Level, NodeId};
 use campanile_seam::tls::Tls;
 use campanile_store::engine::MemDisk;
 
@@ -34,7 +34,7 @@ pub async fn is_accepted_as_member(tls: Tls, claimed: NodeId, to: NodeId, addres
 
 /// Returns the identity of a node with an empty disk.
 fn identity(tls: Tls, claimed: NodeId) -> Option<Identity> {
-    let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: Some(tls) };
+    let build = Build { levels: Levels::new(Level::NEWEST), tls: Some(tls) };
     Identity::open(MemDisk::new().attach(), claimed, build, DiskContents { log: None, state: false }).ok()
 }
 

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use campanile_model::{Level, NodeId, Partition};
+use campanile_model::{Level, NodeId};
 use campanile_seam as seam;
 use campanile_store::engine::mem::MemDisk;
 use futures::stream;
@@ -74,6 +74,6 @@ pub async fn start() -> (String, mpsc::UnboundedReceiver<Call>) {
 
 /// Returns the identity of node 1, the leader.
 pub fn leader() -> Identity {
-    let build = Build { partition: Partition::FIRST, levels: Levels::new(Level::NEWEST), tls: None };
+    let build = Build { levels: Levels::new(Level::NEWEST), tls: None };
     Identity::open(MemDisk::new().attach(), NodeId(1), build, DiskContents { log: None, state: false }).unwrap()
 }

@@ -6,7 +6,7 @@
 mod connections;
 mod unapplied;
 
-use campanile_model::{Level, NodeId};
+use campanile_model::{Level, NodeId, Partition};
 use campanile_seam::tls::{PeerCertificate, node_name};
 use campanile_seam::{self as seam, planted, sometimes};
 use std::cmp::Reverse;
@@ -253,7 +253,7 @@ impl Server {
         }
         sometimes!(MixedBuilds, !theirs.ends_with(&ours.to.to_string()));
         let theirs = header(HEADER_PARTITION);
-        let ours = self.node.identity.partition();
+        let ours = Partition::FIRST;
         if theirs != ours.to_string() {
             let reason = format!("the call is for partition {theirs:?}, but this replica belongs to partition {ours}");
             return Err(PeerError::new(StatusCode::MISDIRECTED_REQUEST, reason));

@@ -43,7 +43,7 @@ pub(super) async fn open_storage(
     metrics: &Arc<Metrics>,
     supervisor: &Supervisor,
 ) -> Result<(Identity, LogStore, Store), StartError> {
-    let build = Build { partition: config.partition, levels: Levels::new(config.max_level), tls: config.tls.clone() };
+    let build = Build { levels: Levels::new(config.max_level), tls: config.tls.clone() };
     crate::damage::before_start(&disk, config, &build, supervisor).await?;
     let opened = {
         let disk = disk.clone();
@@ -102,13 +102,13 @@ fn open(
 ) -> Result<(LogStore, Store), StartError> {
     let log = LogStore::open(disk.as_ref(), build, cache_bytes, metrics, supervisor.clone())?;
     // A failed start ends the log's writer. That is not its failure.
-    let store = open_state(disk, build, &log).inspect_err(|_| supervisor.begin_shutdown())?;
+    let store = open_state(disk, &log).inspect_err(|_| supervisor.begin_shutdown())?;
     Ok((log, store))
 }
 
 /// Opens the state that belongs to this log.
-fn open_state(disk: Arc<dyn Disk>, build: &Build, log: &LogStore) -> Result<Store, StartError> {
-    let store = Store::open(disk, build.partition)?;
+fn open_state(disk: Arc<dyn Disk>, log: &LogStore) -> Result<Store, StartError> {
+    let store = Store::open(disk)?;
     // Flush first: openraft assumes that the state is durable as found, and may purge the log up to it.
     let (applied, applied_meta) = if planted!(FoundStateNotSynced) { store.last_applied()? } else { store.flush()? };
     // An entry committed by a quorum may be applied before this node's log has synced it. A power failure can then keep
@@ -386,7 +386,7 @@ pub(super) fn raft_config(config: &ReplicaConfig) -> Result<Config, StartError> 
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{Level, Partition};
+    use campanile_model::Level;
     use campanile_store::engine::mem::MemDisk;
 
     use super::*;
@@ -396,7 +396,7 @@ mod tests {
         let disk = MemDisk::new().attach();
         let supervisor = Supervisor::default();
         disk.write_file("state/CURRENT", b"").unwrap();
-        let build = Build { partition: Partition(0), levels: Levels::new(Level::NEWEST), tls: None };
+        let build = Build { levels: Levels::new(Level::NEWEST), tls: None };
         let refused = open(disk, &build, 0, Arc::default(), supervisor.clone()).map(drop).unwrap_err();
         assert!(refused.to_string().contains("state/CURRENT"), "{refused}");
         assert_eq!(supervisor.failed().now_or_never(), None);

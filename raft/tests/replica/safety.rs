@@ -321,6 +321,6 @@ async fn an_active_node_never_concludes_that_all_are_draining() {
 async fn a_raised_level_is_in_the_state_after_a_power_failure() {
     let mut cluster = Cluster::start(1).await;
     cluster.host(1).kill().await;
-    let state = campanile_store::Store::open(cluster.host(1).disk.attach(), campanile_model::Partition::FIRST).unwrap();
+    let state = campanile_store::Store::open(cluster.host(1).disk.attach()).unwrap();
     assert_eq!(state.level(), campanile_model::Level::NEWEST, "an older build must stop before it replays the log");
 }

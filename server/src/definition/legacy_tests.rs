@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use campanile_model::{
-    CalendarRules, Command, Decision, Entry, Level, Partition, PutMode, PutTask, Retention, Schedule, TaskStatus,
+    CalendarRules, Command, Decision, Entry, Level, PutMode, PutTask, Retention, Schedule, TaskStatus,
 };
 use campanile_raft::Prepare;
 use campanile_store::engine::MemDisk;
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     fn without_task(expression: &str) -> Self {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+        let store = Store::open(MemDisk::new().attach()).unwrap();
         let old_plan = Plan::of(&in_zone(expression, "America/Bogota"), Anchors::new(hour(0), 0)).unwrap();
         let spec = webhook(in_zone(expression, "America/Havana"));
         let mut cluster = Self { store, index: 0, spec, old_plan, fires: Vec::new() };

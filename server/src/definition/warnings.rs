@@ -173,7 +173,7 @@ pub fn spent_delays(spec: &TaskSpec, now: Timestamp) -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Partition, Target, TaskId};
+    use campanile_model::{Dedup, DedupMode, HttpTarget, LogPosition, Next, Target, TaskId};
 
     use super::*;
 
@@ -192,14 +192,7 @@ mod tests {
     fn reply(change: TaskChange, next: Option<Timestamp>) -> TaskReply {
         let next = next.map(|scheduled_at| Next { scheduled_at, due_at: NOW });
         let status = if next.is_some() { TaskStatus::Active } else { TaskStatus::Finished };
-        TaskReply {
-            id: TaskId::at(LogPosition::new(Partition::FIRST, 1, 0)),
-            version: 1,
-            change,
-            status,
-            next,
-            cancelled: 0,
-        }
+        TaskReply { id: TaskId::at(LogPosition::new(1, 0)), version: 1, change, status, next, cancelled: 0 }
     }
 
     /// Returns, in schedule order, whether each warning says that the task fires.

@@ -6,12 +6,12 @@ use super::*;
 use crate::testing::running_run;
 use campanile_model::codec::Trailing;
 use campanile_model::{
-    Concurrency, HttpTarget, LogPosition, Partition, Run, RunPolicy, RunPolicyState, Target, TaskSpec, Timestamp,
+    Concurrency, HttpTarget, LogPosition, Run, RunPolicy, RunPolicyState, Target, TaskSpec, Timestamp,
 };
 use proptest::prelude::*;
 
 fn attempt(number: u64) -> Attempt {
-    let position = LogPosition::new(Partition::FIRST, number, 0);
+    let position = LogPosition::new(number, 0);
     let target = HttpTarget::new("http://a/");
     Attempt {
         ends_by: None,
@@ -45,7 +45,7 @@ fn at(host: &str) -> Destination {
 }
 
 fn run(number: u64) -> RunId {
-    RunId::at(LogPosition::new(Partition::FIRST, number, 0))
+    RunId::at(LogPosition::new(number, 0))
 }
 
 fn pop_all(hosts: &mut HostQueues) -> Vec<(String, RunId)> {

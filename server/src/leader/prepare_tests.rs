@@ -24,7 +24,7 @@ fn create(name: &str, schedule: Schedule) -> Command {
 
 #[test]
 fn invalid_command_does_not_fail_its_batch() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let good = || create("good", Schedule::Every(Millis(90_000)));
@@ -38,7 +38,7 @@ fn invalid_command_does_not_fail_its_batch() {
 
 #[test]
 fn idempotent_replay_skips_validation() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let later = now.saturating_add(Millis(200_000));
@@ -57,7 +57,7 @@ fn idempotent_replay_skips_validation() {
 
 #[test]
 fn definition_is_unchanged_after_key_rotation() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
     let vault = Vault::new(vault_keys("a", &[("a", 1)])).expect("the keys are valid");
     let preparer = Preparer::new(Arc::default(), Auth::default(), vault.clone(), SmallRng::seed_from_u64(1));
@@ -96,7 +96,7 @@ fn definition_is_unchanged_after_key_rotation() {
 
 #[test]
 fn normalizing_a_stored_url_is_not_a_change() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let mut applier = store.applier();
@@ -129,7 +129,7 @@ fn secrets_are_resealed_under_the_active_key() {
     http.signing_secret = Some("hush".into());
     // Seal like a node that does not know the new key yet.
     old.seal_command(&mut command, Level::NEWEST);
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), new.clone(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let output = preparer.prepare(&store.view(), now, vec![command]).expect("prepare succeeds");
@@ -140,7 +140,7 @@ fn secrets_are_resealed_under_the_active_key() {
 
 #[test]
 fn next_occurrence_and_period_travel_in_the_entry() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let prepared = |schedule| {
@@ -163,7 +163,7 @@ fn next_occurrence_and_period_travel_in_the_entry() {
 
 #[test]
 fn delay_restarts_only_when_the_schedules_change() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
     let mut applier = store.applier();
@@ -199,7 +199,7 @@ fn delay_restarts_only_when_the_schedules_change() {
 
 #[test]
 fn warnings_about_past_instants_match_the_fires() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let at = |secs: i64| Timestamp::from_millis(1_000_000_000_000 + secs * 1000);
     let mut applier = store.applier();
@@ -238,7 +238,7 @@ fn warnings_about_past_instants_match_the_fires() {
 
 #[test]
 fn restored_task_does_not_repeat_decided_occurrences() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let before = |secs| now.saturating_sub(Millis::from_secs(secs));
@@ -259,7 +259,7 @@ fn restored_task_does_not_repeat_decided_occurrences() {
 
 #[test]
 fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let now = Timestamp::from_millis(1_000_000_000_000);
     // Another build accepted this definition.
     let cron = |expression: &str| Schedule::Cron {
@@ -314,7 +314,7 @@ fn a_definition_that_cannot_be_used_can_be_replaced_and_deleted() {
 
 #[test]
 fn an_update_keeps_offsets_from_other_zone_data_unless_it_changes_the_times() {
-    let store = Store::open(MemDisk::new().attach(), campanile_model::Partition::FIRST).expect("an empty disk");
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
     let now = Timestamp::from_millis(1_000_000_000_000);
     let mut applier = store.applier();

@@ -239,8 +239,8 @@ fn push(lines: &mut Vec<FireItem>, task: &TaskState, occurrence: Next, reason: O
 mod tests {
     use super::*;
     use campanile_model::{
-        CalendarRules, HttpTarget, LogPosition, OnFinish, Overlap, Partition, Retention, Schedule, Shift, Tally,
-        Target, TaskId, ZoneOffsets,
+        CalendarRules, HttpTarget, LogPosition, OnFinish, Overlap, Retention, Schedule, Shift, Tally, Target, TaskId,
+        ZoneOffsets,
     };
     use campanile_timer::{Anchors, Calendar, Calendars};
     use proptest::prelude::*;
@@ -257,7 +257,7 @@ mod tests {
         spec.catch_up = catch_up;
         let plan = Plan::compile(&spec, Anchors::new(CREATED, 0)).unwrap();
         let task = TaskState {
-            id: TaskId::at(LogPosition::new(Partition::FIRST, 7, 0)),
+            id: TaskId::at(LogPosition::new(7, 0)),
             namespace: "default".into(),
             name: "t".into(),
             status: TaskStatus::Active,

@@ -96,7 +96,6 @@ impl Service {
             self.check_new_text(by, &request.task, &request.definition)?;
         }
         self.take_copies_out_of_sets(vec![(request.task.clone(), &mut request.definition)]).await?;
-        self.check_partition(&request.task, request.idempotency.as_ref())?;
         self.wait_for_name(&request.task).await;
         let now = self.clock.now();
         let Put { command, warnings, past } = Put::new(request, now);

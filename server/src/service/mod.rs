@@ -44,7 +44,6 @@ mod namespaces;
 mod new_text;
 mod old_queues;
 pub mod operations;
-mod partitioning;
 mod permit_cycles;
 mod plugins;
 mod queues;
@@ -53,7 +52,7 @@ mod read;
 mod references;
 mod rejects;
 mod resume;
-mod retries;
+pub(crate) mod retries;
 mod room;
 mod runs;
 mod scan_limiter;
@@ -63,7 +62,7 @@ mod selections;
 mod selectors;
 mod shared_scans;
 mod staleness;
-mod steps;
+pub(crate) mod steps;
 mod storage;
 mod store_steps;
 mod stuck;
@@ -81,11 +80,10 @@ mod write;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use campanile_model::{Code, DEFAULT_NAMESPACE, Idempotency, NodeId, TaskName, TaskState};
+use campanile_model::{Code, DEFAULT_NAMESPACE, NodeId, TaskName, TaskState};
 use campanile_raft::Replica;
 use campanile_seam::{self as seam, Clock, Threads};
 use campanile_store::View;
-use rand::Rng;
 
 pub use crate::auth::Principal;
 use crate::auth::{Auth, SingleSignOn};
@@ -113,7 +111,6 @@ pub use local_worker::LocalRun;
 pub use logs::read_local_output;
 pub use matches::MatchQuery;
 use operations as op;
-use partitioning::{PARTITIONS, partition_of};
 pub use queues::check_queue_settings;
 use rate_limit::RateLimiter;
 pub use read::Consistency;
@@ -288,12 +285,6 @@ impl Service {
         // This node may be behind.
         self.barrier(Consistency::Linearizable).await?;
         check_namespace(&self.view(), name)
-    }
-
-    /// Fails if the task belongs to a partition that this cluster does not have.
-    fn check_partition(&self, task: &TaskName, idempotency: Option<&Idempotency>) -> ServiceResult<()> {
-        let partition = partition_of(task, idempotency, seam::rng().next_u64(), PARTITIONS);
-        if partition == self.replica.partition() { Ok(()) } else { Err(task_not_found(&task.name)) }
     }
 }
 

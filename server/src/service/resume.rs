@@ -95,7 +95,7 @@ impl Preview<'_> {
     }
 
     fn add_occurrences(&mut self, plans: &PlanCache) -> StoreResult<()> {
-        let mut after = Some(TimerKey::before(self.view.partition(), self.view.timers_trimmed_until()));
+        let mut after = Some(TimerKey::before(self.view.timers_trimmed_until()));
         let mut seen = BTreeSet::new();
         loop {
             let timers = self.view.timers(after, self.now, PAGE)?;

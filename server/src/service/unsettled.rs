@@ -39,7 +39,7 @@ fn spec_of(view: &View, work: &UnsettledWork) -> StoreResult<Option<TaskSpec>> {
     let Some(number) = view.step_number(&run, &work.step)? else { return Ok(None) };
     let step = view.compiled_step(&run, number)?;
     let action = step.action(work.undo);
-    match view.chains().task_of(run.version(), &run.context.namespace, action)? {
+    match view.chains().task_of(&run.context.namespace, action)? {
         Some(task) => view.spec(task.id, task.version),
         None => Ok(action.spec().cloned()),
     }

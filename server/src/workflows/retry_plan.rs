@@ -629,7 +629,7 @@ impl Planner<'_> {
     ) -> StoreResult<()> {
         let chains = self.view.chains();
         let run = &parent.run;
-        let task = chains.task_of(run.version(), &run.context.namespace, &step.action)?;
+        let task = chains.task_of(&run.context.namespace, &step.action)?;
         let Some(task) = task.filter(|it| it.id == child.context.task && it.flow.iter().any(|it| it.is_workflow))
         else {
             return Ok(());

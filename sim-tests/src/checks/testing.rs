@@ -7,8 +7,8 @@ use campanile_model::api::{
     Change, LedgerLineView, LedgerView, NextView, RunView, TaskView, TaskWritten, Triggered, WorkResult,
 };
 use campanile_model::{
-    AttemptRecord, AttemptResult, HttpTarget, Kind, LogPosition, Millis, NodeId, OccurrenceId, Origin, Partition,
-    Reason, RunId, RunState, Schedule, ShardId, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
+    AttemptRecord, AttemptResult, HttpTarget, Kind, LogPosition, Millis, NodeId, OccurrenceId, Origin, Reason, RunId,
+    RunState, Schedule, ShardId, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
 };
 use campanile_seam::sim::Bound;
 
@@ -29,7 +29,7 @@ pub fn second(since: i64) -> Timestamp {
 }
 
 pub fn log_position(index: u64) -> u64 {
-    LogPosition::new(Partition::FIRST, index, 0).0
+    LogPosition::new(index, 0).0
 }
 
 /// Returns the id of the run that entry `index` fired.

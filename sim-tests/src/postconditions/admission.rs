@@ -5,7 +5,7 @@ use campanile_model::{IdempotencyRow, Millis, RateLimit, Run, RunPolicyState, Ru
 use campanile_store::schema::{self, IDEM, NAMES, Subspace, TtlKeyKind};
 
 use super::Step;
-use super::stored::{PARTITION, RowView, key_of};
+use super::stored::{RowView, key_of};
 
 /// After an idle period, the runs that a rate allows in this time may start at once.
 const BURST: Millis = Millis(250);
@@ -44,10 +44,10 @@ fn check_admission(step: &Step, run: &Run, flow: &RunPolicyState, is_admitted: b
     let next = rate.map(|rate| (next_rate_slot(step.old_rows(), namespace, rate), rate.rate.interval_nanos()));
     let has_rate_slot = next
         .is_none_or(|(next, spacing)| next <= now + (u128::from(BURST.0) * NANOS_PER_MILLI).saturating_sub(spacing));
-    let rate_queue = rate.map(|policy| wait_queue(schema::rate_wait_queue_key(PARTITION, namespace, &policy.key)));
+    let rate_queue = rate.map(|policy| wait_queue(schema::rate_wait_queue_key(namespace, &policy.key)));
     let combined_queue = concurrency
         .zip(rate)
-        .map(|(concurrency, rate)| schema::combined_wait_queue_key(PARTITION, namespace, &concurrency.key, &rate.key));
+        .map(|(concurrency, rate)| schema::combined_wait_queue_key(namespace, &concurrency.key, &rate.key));
     let mut wait_queues =
         permits.map(|(wait_queue, _)| wait_queue).into_iter().chain(rate_queue).chain(combined_queue.map(wait_queue));
     if !wait_queues.all(|wait_queue| wait_queue.waiting == 0) {
@@ -75,7 +75,7 @@ fn check_admission(step: &Step, run: &Run, flow: &RunPolicyState, is_admitted: b
 /// Returns a key's next rate slot in nanoseconds, assuming even spacing. The row's fingerprint has that time in its low
 /// half, and the spacing at the time of writing in its high half.
 fn next_rate_slot(state: RowView, namespace: &str, rate: &RateLimit) -> u128 {
-    let row = state.get::<IdempotencyRow>(IDEM, &schema::ttl_key(PARTITION, TtlKeyKind::Rate, namespace, &rate.key));
+    let row = state.get::<IdempotencyRow>(IDEM, &schema::ttl_key(TtlKeyKind::Rate, namespace, &rate.key));
     row.map_or(0, |row| {
         u128::from(row.fingerprint as u64).saturating_sub(row.fingerprint >> 64) + rate.rate.interval_nanos()
     })

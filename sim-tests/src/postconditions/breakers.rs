@@ -10,7 +10,7 @@ use campanile_model::{
 use campanile_store::schema::{self, IDEM, TtlKeyKind};
 
 use super::Step;
-use super::stored::{PARTITION, RowView};
+use super::stored::RowView;
 
 pub(super) fn check(step: &Step) {
     match (step.command, step.reply) {
@@ -31,7 +31,7 @@ pub(super) fn check(step: &Step) {
 /// Returns the row key of a run's breaker, unless an update of its task may have changed that breaker.
 fn row_key(step: &Step, run: &Run) -> Option<Vec<u8>> {
     let task = step.task(run.task).filter(|task| task.version == run.version && run.part().is_none())?;
-    Some(schema::ttl_key(PARTITION, TtlKeyKind::Breaker, &task.namespace, &run.breaker()?.key))
+    Some(schema::ttl_key(TtlKeyKind::Breaker, &task.namespace, &run.breaker()?.key))
 }
 
 fn state(step: &Step, rows: RowView, key: &[u8]) -> BreakerState {
@@ -42,7 +42,7 @@ fn state(step: &Step, rows: RowView, key: &[u8]) -> BreakerState {
 /// Returns whether a run's key is held after the command.
 pub(super) fn is_key_held(step: &Step, run: &Run) -> bool {
     let Some((flow, breaker)) = run.flow.as_deref().zip(run.breaker()) else { return false };
-    let key = schema::ttl_key(PARTITION, TtlKeyKind::Breaker, &flow.namespace, &breaker.key);
+    let key = schema::ttl_key(TtlKeyKind::Breaker, &flow.namespace, &breaker.key);
     state(step, step.new_rows(), &key).holds_until(step.time).is_some()
 }
 

@@ -3,7 +3,6 @@
 use campanile_model::{Command, Reply, RunSource, RunState, Timestamp, limits};
 use campanile_store::schema::{self, IDEM};
 
-use super::stored::PARTITION;
 use super::{Step, Tracker, Writes, keys};
 
 pub(super) fn check(step: &Step) {
@@ -59,7 +58,7 @@ impl Tracker {
         written.stored.with_prefix(IDEM, &[]).for_each(|(key, _)| _ = self.long_keys.remove(key));
         let is_long = keys::ttl_of(command).is_some_and(|ttl| ttl > limits::IDEMPOTENCY_TTL);
         if let Some((namespace, idempotency)) = keys::idempotency_of(command).filter(|_| is_long) {
-            self.long_keys.insert(schema::namespaced_key(PARTITION, namespace, &idempotency.key));
+            self.long_keys.insert(schema::namespaced_key(namespace, &idempotency.key));
         }
     }
 }

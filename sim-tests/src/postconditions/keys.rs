@@ -11,11 +11,10 @@ use campanile_seam::knob;
 use campanile_store::schema::{self, IDEM, TtlKeyKind};
 
 use super::Step;
-use super::stored::PARTITION;
 
 pub(super) fn check(step: &Step) {
     if let Some((namespace, Idempotency { key, fingerprint })) = idempotency_of(step.command) {
-        let key = schema::namespaced_key(PARTITION, namespace, key);
+        let key = schema::namespaced_key(namespace, key);
         let ttl = ttl_of(step.command).unwrap_or(knob!(IdempotencyTtl, limits::IDEMPOTENCY_TTL));
         let expires_at = step.time.saturating_add(ttl);
         let row = IdempotencyRow {
@@ -107,9 +106,9 @@ pub(super) fn ttl_of(command: &Command) -> Option<Millis> {
 /// Returns the row in use under the command's content key or idempotency key.
 pub(super) fn stored_reply(step: &Step) -> Option<IdempotencyRow> {
     let (namespace, idempotency) = idempotency_of(step.command)?;
-    let by_content = content_key_of(step.command)
-        .and_then(|key| row_in_use(step, &schema::content_key(PARTITION, namespace, key.key)));
-    by_content.or_else(|| row_in_use(step, &schema::namespaced_key(PARTITION, namespace, &idempotency.key)))
+    let by_content =
+        content_key_of(step.command).and_then(|key| row_in_use(step, &schema::content_key(namespace, key.key)));
+    by_content.or_else(|| row_in_use(step, &schema::namespaced_key(namespace, &idempotency.key)))
 }
 
 fn content_key_of(command: &Command) -> Option<ContentKey> {
@@ -142,7 +141,7 @@ fn unexpired_row(step: &Step, key: &[u8]) -> Option<IdempotencyRow> {
 
 /// Returns whether a namespace was at its limit for a kind of key. `None` means idempotency keys.
 pub(super) fn is_full(step: &Step, namespace: &str, kind: Option<TtlKeyKind>) -> bool {
-    let all = step.old_rows().keys(IDEM, &schema::namespaced_key(PARTITION, namespace, ""));
+    let all = step.old_rows().keys(IDEM, &schema::namespaced_key(namespace, ""));
     let limit = match kind {
         Some(_) => knob!(RunKeys, limits::RUN_KEYS),
         None => knob!(IdempotencyKeys, limits::IDEMPOTENCY_KEYS),
@@ -155,7 +154,7 @@ fn check_dedup_key(step: &Step, run: &Run) {
     let key_of = |run: &Run| {
         let flow = run.flow.as_deref()?;
         let Dedup { key, ttl, mode } = flow.flow.dedup.as_ref()?;
-        Some((schema::ttl_key(PARTITION, TtlKeyKind::Dedup, &flow.namespace, key), *ttl, *mode))
+        Some((schema::ttl_key(TtlKeyKind::Dedup, &flow.namespace, key), *ttl, *mode))
     };
     let Some((key, ttl, mode)) = key_of(run) else { return };
     // If several new runs share a key, the rows do not show what each one found.
@@ -198,8 +197,7 @@ fn check_deduplicated(step: &Step, earlier: &RunReply) {
     let Some(dedup) = task.and_then(|task| task.flow.as_ref()?.dedup.as_ref()) else {
         return step.require_all([("the task has a dedup key", false)]);
     };
-    let rows =
-        step.old_rows().rows::<IdempotencyRow>(IDEM, &schema::ttl_key(PARTITION, TtlKeyKind::Dedup, namespace, ""));
+    let rows = step.old_rows().rows::<IdempotencyRow>(IDEM, &schema::ttl_key(TtlKeyKind::Dedup, namespace, ""));
     let held = rows.into_iter().find(|(_, row)| row.reply == Reply::Run(earlier.clone()) && row.expires_at > step.time);
     let is_shared = |task: &campanile_model::TaskState| {
         let template = step.spec(task.id, task.version).and_then(|spec| spec.dedup.as_ref());

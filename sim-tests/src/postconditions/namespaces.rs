@@ -7,7 +7,7 @@ use campanile_model::{
 };
 use campanile_store::schema::{self, IDEM, NAMES, Subspace};
 
-use super::stored::{PARTITION, RowView};
+use super::stored::RowView;
 use super::{Step, access};
 
 pub(super) fn check(step: &Step) {
@@ -123,7 +123,7 @@ fn check_created(step: &Step, name: &str, change: NamespaceChange) {
 fn check_deleted(step: &Step, name: &str, change: NamespaceChange, max_keys: u32) {
     let old = step.old_rows();
     let new = step.new_rows();
-    let keys = |state: RowView| state.keys(IDEM, &schema::namespaced_key(PARTITION, name, "")).len();
+    let keys = |state: RowView| state.keys(IDEM, &schema::namespaced_key(name, "")).len();
     let exceeds_batch = keys(old).max(old.count(Subspace::Worker, name)) > max_keys as usize;
     if exceeds_batch || old.namespace(name).is_some_and(|row| !is_empty(&row)) {
         let is_closed = change == NamespaceChange::Closing && new.namespace(name).is_some_and(|row| row.closing);

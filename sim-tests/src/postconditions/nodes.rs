@@ -6,7 +6,7 @@ use campanile_seam::sim::Hint;
 use campanile_store::schema::{self, META, SHARDS};
 
 use super::Step;
-use super::stored::{PARTITION, RowView};
+use super::stored::RowView;
 
 pub(super) fn check(step: &Step) {
     let old = |id| step.before.nodes.get(id);
@@ -51,7 +51,7 @@ fn node_row<'s>(step: &'s Step, id: NodeId) -> Option<&'s NodeState> {
 fn check_shard_moves(step: &Step, listed: &[(ShardId, NodeId)]) {
     let table = |state: RowView| {
         let unowned = || vec![ShardOwner::default(); ShardId::COUNT.into()];
-        state.get::<ShardTable>(META, &schema::meta_key(PARTITION, SHARDS)).map_or_else(unowned, |table| table.shards)
+        state.get::<ShardTable>(META, &schema::meta_key(SHARDS)).map_or_else(unowned, |table| table.shards)
     };
     let old = table(step.old_rows());
     let new = table(step.new_rows());

@@ -4,13 +4,10 @@
 use std::collections::BTreeMap;
 
 use campanile_model::codec::{self, Versioned};
-use campanile_model::{Journal, Json, Namespace, Partition, Queue, Run, RunId};
+use campanile_model::{Journal, Json, Namespace, Queue, Run, RunId};
 use campanile_store::RunBlob;
 use campanile_store::engine::Family;
 use campanile_store::schema::{self, NAMES, NAMESPACES, RUNS, Subspace};
-
-/// The only partition.
-pub const PARTITION: Partition = Partition::FIRST;
 
 /// The probe names a family without saying that it is lazy.
 pub const DELETIONS: Family = Family::new(schema::DELETIONS.name);
@@ -76,13 +73,13 @@ impl RawRows {
 
 /// Returns the key prefix of all rows of a kind.
 pub fn prefix_of(kind: Subspace) -> [u8; 2] {
-    schema::subspace_prefix(PARTITION, kind)
+    schema::subspace_prefix(kind)
 }
 
 /// Returns the key of a row. With an empty name, it is the prefix of the namespace's rows of that kind. Tokens and
 /// roles have no namespace.
 pub fn key_of(kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
-    schema::subspace_key(PARTITION, kind, namespace, name)
+    schema::subspace_key(kind, namespace, name)
 }
 
 /// A view of the rows, optionally with changes applied on top.
@@ -145,7 +142,7 @@ impl<'a> RowView<'a> {
     }
 
     pub fn namespace(self, name: &str) -> Option<Namespace> {
-        self.get(NAMESPACES, &schema::namespace_key(PARTITION, name))
+        self.get(NAMESPACES, &schema::namespace_key(name))
     }
 
     pub fn is_open(self, namespace: &str) -> bool {

@@ -34,7 +34,7 @@ fn after(secs: u64) -> Timestamp {
 }
 
 fn position(index: u64) -> LogPosition {
-    LogPosition::new(Partition::FIRST, index, 0)
+    LogPosition::new(index, 0)
 }
 
 fn worker() -> WorkerName {

@@ -63,14 +63,14 @@ impl Apply<'_> {
         match *step {
             ClusterStep::Restore { hold, catch_up } => {
                 self.begin_restore(hold, catch_up);
-                schema::delete_named_rows::<NodeInfo>(self.overlay, self.partition, "", "");
+                schema::delete_named_rows::<NodeInfo>(self.overlay, "", "");
             }
             ClusterStep::StartFiring if self.cached.globals.restored.is_some_and(Restored::resumes_itself) => {
                 return self.resume_cluster();
             }
             ClusterStep::StartFiring => {}
             ClusterStep::SetNode { node, ref info } => {
-                schema::set_named_row(self.overlay, self.partition, "", &node.to_string(), Some(info));
+                schema::set_named_row(self.overlay, "", &node.to_string(), Some(info));
             }
         }
         Ok(Reply::Done)
@@ -79,7 +79,7 @@ impl Apply<'_> {
     pub fn set_node(&mut self, node: NodeState) {
         // Runs that this entry admits from here on need a token above the fence.
         self.shared_position = None;
-        schema::put_node(self.overlay, self.partition, &node);
+        schema::put_node(self.overlay, &node);
         self.cached.nodes.insert(node.id, node);
     }
 
@@ -114,7 +114,7 @@ impl Apply<'_> {
         if !moved {
             return;
         }
-        schema::put_shards(self.overlay, self.partition, &self.cached.shards);
+        schema::put_shards(self.overlay, &self.cached.shards);
         if adopted && self.cached.globals.counts.live_runs > 0 {
             // Attempts that started while their shard had no owner were never delivered.
             self.emit(Effect::NodeFenced { node: NodeId::default(), fence: token });

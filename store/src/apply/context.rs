@@ -2,8 +2,8 @@
 //! rejections.
 
 use campanile_model::{
-    Code, Gap, Level, LogPosition, NodeId, OccurrenceId, Partition, Rejection, Reply, Restored, Rule, Run, ShardId,
-    ShardOwner, TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token, WorkCause,
+    Code, Gap, Level, LogPosition, NodeId, OccurrenceId, Rejection, Reply, Restored, Rule, Run, ShardId, ShardOwner,
+    TaskChange, TaskId, TaskName, TaskReply, TaskState, TaskStatus, Timestamp, Token, WorkCause,
 };
 use campanile_seam::{planted, probe_row, sometimes};
 
@@ -45,7 +45,6 @@ pub(super) struct Apply<'a> {
     pub overlay: &'a mut Overlay,
     pub cached: &'a mut StateCache,
     effects: &'a mut Vec<Effect>,
-    pub partition: Partition,
     pub index: u64,
     /// The entry's timestamp. Handlers must use no other clock.
     pub time: Timestamp,
@@ -69,7 +68,6 @@ pub(super) struct Apply<'a> {
 impl<'a> Apply<'a> {
     pub fn new(
         base: &'a dyn Read,
-        partition: Partition,
         overlay: &'a mut Overlay,
         cached: &'a mut StateCache,
         effects: &'a mut Vec<Effect>,
@@ -81,7 +79,6 @@ impl<'a> Apply<'a> {
             overlay,
             cached,
             effects,
-            partition,
             index,
             time,
             next_position: 0,
@@ -127,7 +124,7 @@ impl<'a> Apply<'a> {
 
     /// Allocates a unique log position, from which ids and fencing tokens are made.
     pub fn next_log_position(&mut self) -> LogPosition {
-        let position = LogPosition::new(self.partition, self.index, self.next_position);
+        let position = LogPosition::new(self.index, self.next_position);
         if !planted!(ReuseRunId) {
             self.next_position += 1;
         }
@@ -173,7 +170,7 @@ impl<'a> Apply<'a> {
     /// Finds the task that a client names, or rejects the command.
     pub fn existing_task(&self, name: &TaskName) -> ApplyResult<TaskState> {
         self.check_namespace(&name.namespace)?;
-        match schema::find_task(&self.read(), self.partition, name)? {
+        match schema::find_task(&self.read(), name)? {
             Some(task) => Ok(task),
             None => reject(Code::TaskNotFound, format!("there is no task {:?}", name.name)),
         }

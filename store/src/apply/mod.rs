@@ -127,12 +127,12 @@ impl CachedNamespace {
 }
 
 impl StateCache {
-    fn load(read: &dyn crate::engine::Read, partition: campanile_model::Partition) -> StoreResult<Self> {
-        let globals = schema::globals(read, partition)?;
+    fn load(read: &dyn crate::engine::Read) -> StoreResult<Self> {
+        let globals = schema::globals(read)?;
         let mut namespaces = BTreeMap::new();
         for (name, row) in schema::namespaces(read, &globals)? {
-            let run_keys = RunKeyCounts::load(read, partition, &name)?;
-            let inbox = schema::inbox(read, InboxKey { partition, namespace: &name })?;
+            let run_keys = RunKeyCounts::load(read, &name)?;
+            let inbox = schema::inbox(read, InboxKey { namespace: &name })?;
             namespaces.insert(name, CachedNamespace::new(row, false, run_keys, inbox));
         }
         let closing = namespaces.iter().filter(|(_, cached)| cached.row.closing);
@@ -141,15 +141,15 @@ impl StateCache {
             closed_namespaces: closing.map(|(name, _)| name.clone()).collect(),
             globals,
             namespaces,
-            shards: schema::shards(read, partition)?,
+            shards: schema::shards(read)?,
             nodes: schema::nodes(read)?.into_iter().map(|node| (node.id, node)).collect(),
-            queues: queues::load(read, partition)?,
+            queues: queues::load(read)?,
             changed_queues: BTreeSet::new(),
-            wait_queue_heads: limits::load(read, partition)?,
-            workers: workers::count_by_namespace(read, partition)?,
-            access: schema::access_counts(read, partition)?,
+            wait_queue_heads: limits::load(read)?,
+            workers: workers::count_by_namespace(read)?,
+            access: schema::access_counts(read)?,
             access_changed: false,
-            audit_counts: schema::audit_counts(read, partition)?,
+            audit_counts: schema::audit_counts(read)?,
             changed_audit_buckets: BTreeSet::new(),
             audit_trimmed_until: Vec::new(),
             keys_expired_until: Timestamp::MIN,
@@ -160,19 +160,16 @@ impl StateCache {
 /// Returns the reply that a command would get as the next entry after a view. Changes nothing.
 pub fn dry_run(view: &crate::View, command: &campanile_model::Command) -> StoreResult<Reply> {
     let read = view.read();
-    let partition = view.partition();
-    let mut cached = StateCache::load(read, partition)?;
+    let mut cached = StateCache::load(read)?;
     let mut overlay = Overlay::new(view.level());
-    Apply::new(read, partition, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time())
-        .command(command)
+    Apply::new(read, &mut overlay, &mut cached, &mut Vec::new(), view.index() + 1, view.time()).command(command)
 }
 
 impl PendingBatch {
     fn load(database: Arc<Database>) -> StoreResult<Self> {
         let read = database.engine();
-        let partition = database.partition;
-        let cached = StateCache::load(read, partition)?;
-        let committed = schema::applied_position(read, partition)?.map(|position| position.index);
+        let cached = StateCache::load(read)?;
+        let committed = schema::applied_position(read)?.map(|position| position.index);
         let overlay = Overlay::new(cached.globals.level);
         let effects = Vec::new();
         Ok(Self {
@@ -207,8 +204,8 @@ impl Applier {
         );
         batch.applied = Some(index);
         batch.cached.globals.time = entry.time;
-        let PendingBatch { database, recent, cached, overlay, effects, .. } = batch;
-        let mut apply = Apply::new(recent, database.partition, overlay, cached, effects, index, entry.time);
+        let PendingBatch { recent, cached, overlay, effects, .. } = batch;
+        let mut apply = Apply::new(recent, overlay, cached, effects, index, entry.time);
         #[cfg(madsim)]
         campanile_seam::sim::begin_entry(index);
         apply.record_outage(before)?;
@@ -239,27 +236,22 @@ impl Applier {
         assert!(committed.is_none_or(|last| index > last), "commit of {index} comes after {committed:?}");
         assert!(applied.is_none_or(|last| index >= last), "commit of {index}, but {applied:?} is applied");
         let globals = batch.cached.globals;
-        let partition = batch.database.partition;
         let mut overlay = std::mem::replace(&mut batch.overlay, Overlay::new(globals.level));
-        schema::put_applied_position(
-            &mut overlay,
-            partition,
-            &AppliedPosition { index, applied_meta: applied_meta.to_vec() },
-        );
-        schema::put_globals(&mut overlay, partition, &globals);
+        schema::put_applied_position(&mut overlay, &AppliedPosition { index, applied_meta: applied_meta.to_vec() });
+        schema::put_globals(&mut overlay, &globals);
         if legacy::has_namespace_rows(globals.level) {
             for (name, namespace) in &mut batch.cached.namespaces {
                 if std::mem::take(&mut namespace.changed) {
-                    schema::put_namespace(&mut overlay, partition, name, &namespace.row);
+                    schema::put_namespace(&mut overlay, name, &namespace.row);
                 }
                 // A run that is missed as it fires changes these counts, and not the namespace's row.
                 if let Some(counts) = namespace.run_counts.take() {
-                    schema::put_minute_counts(&mut overlay, partition, name, &counts);
+                    schema::put_minute_counts(&mut overlay, name, &counts);
                 }
             }
         }
         for (namespace, cached) in batch.cached.namespaces.iter_mut().filter(|(_, cached)| cached.inbox_changed) {
-            schema::put_inbox(&mut overlay, InboxKey { partition, namespace }, &cached.inbox);
+            schema::put_inbox(&mut overlay, InboxKey { namespace }, &cached.inbox);
             batch.effects.push(Effect::InboxChanged { namespace: namespace.clone() });
             cached.inbox_changed = false;
         }
@@ -274,11 +266,11 @@ impl Applier {
             }
         }
         if std::mem::take(&mut batch.cached.access_changed) {
-            schema::put_access_counts(&mut overlay, partition, &batch.cached.access);
+            schema::put_access_counts(&mut overlay, &batch.cached.access);
         }
         for bucket in std::mem::take(&mut batch.cached.changed_audit_buckets) {
             let rows = batch.cached.audit_counts.get(&bucket).copied().unwrap_or_default();
-            schema::put_audit_count(&mut overlay, partition, bucket, rows);
+            schema::put_audit_count(&mut overlay, bucket, rows);
         }
         let rows = overlay.into_batch();
         batch.recent.update(&rows);
@@ -327,11 +319,7 @@ fn report_command_applied(apply: &Apply<'_>) {
     }
     let StateCache { namespaces, queues, changed_queues, .. } = &*apply.cached;
     for (name, namespace) in namespaces.iter().filter(|(_, namespace)| namespace.changed) {
-        probe_row(
-            schema::NAMESPACES,
-            &schema::namespace_key(apply.partition, name),
-            Some(&encode(&namespace.row, Level::NEWEST)),
-        );
+        probe_row(schema::NAMESPACES, &schema::namespace_key(name), Some(&encode(&namespace.row, Level::NEWEST)));
     }
     for (key, queue) in changed_queues.iter().filter_map(|key| queues.get_key_value(key)) {
         probe_row(schema::NAMES, key, Some(&encode(&queue.row, Level::NEWEST)));

@@ -140,7 +140,6 @@ impl Read for RecentRows {
 
 #[cfg(test)]
 mod tests {
-    use campanile_model::Partition;
     use proptest::prelude::*;
 
     use super::*;
@@ -153,7 +152,7 @@ mod tests {
         fn reads_match_the_database_after_any_writes(
             steps in proptest::collection::vec((0..5u8, any::<bool>(), 0..12u8, 0..MAX_ROW_BYTES + 500), 0..2000),
         ) {
-            let database = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap().shared.database();
+            let database = Store::open(MemDisk::new().attach()).unwrap().shared.database();
             let recent = RecentRows::new(database.clone());
             let engine = database.engine();
             for (number, (kind, is_live, key, length)) in steps.into_iter().enumerate() {

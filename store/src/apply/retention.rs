@@ -31,7 +31,7 @@ impl Apply<'_> {
     pub fn trim_timers(&mut self, before: Timestamp) -> ApplyResult {
         let before = before.min(self.time);
         if before > self.cached.globals.timers_trimmed_until {
-            let key = |at| schema::instant_prefix(self.partition, at).to_vec();
+            let key = |at| schema::instant_prefix(at).to_vec();
             self.overlay.delete_range(schema::TIME, key(self.cached.globals.timers_trimmed_until), key(before));
             self.cached.globals.timers_trimmed_until = before;
         }
@@ -309,8 +309,8 @@ impl Apply<'_> {
     /// Deletes expired idempotency and dedup keys, and replies with their number. Keys that are still valid stay.
     pub fn expire_keys(&mut self, before: Timestamp, max_keys: u32) -> ApplyResult {
         let before = before.min(self.time);
-        let lower = schema::instant_prefix(self.partition, self.cached.keys_expired_until);
-        let upper = schema::instant_prefix(self.partition, before);
+        let lower = schema::instant_prefix(self.cached.keys_expired_until);
+        let upper = schema::instant_prefix(before);
         if lower >= upper {
             return Ok(Reply::Lines { done: 0 });
         }

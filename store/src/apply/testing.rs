@@ -114,7 +114,7 @@ impl Machine {
 
     /// Creates a state to which no entry has been applied, not even a level change.
     pub fn blank() -> Self {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+        let store = Store::open(MemDisk::new().attach()).unwrap();
         let applier = store.applier();
         Self { store, applier, index: 0, now: at(0), effects: Vec::new(), log: Vec::new() }
     }

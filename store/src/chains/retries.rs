@@ -67,8 +67,7 @@ impl Chains<'_> {
         for (at, _) in name.match_indices('/').take(campanile_model::limits::WORKFLOW_DEPTH) {
             let Some(number) = schema::step_number(self.0, graph, &name[..at])? else { continue };
             let namespace = schema::required_task(self.0, graph.0)?.namespace;
-            if let Some(task) =
-                self.task_of(graph, &namespace, &schema::compiled_step(self.0, graph, number)?.action)?
+            if let Some(task) = self.task_of(&namespace, &schema::compiled_step(self.0, graph, number)?.action)?
                 && let Some((.., step)) = self.find_step((task.id, task.version), &name[at + 1..])?
             {
                 return Ok(Some((number, Some(&name[at + 1..]), step)));
@@ -78,15 +77,15 @@ impl Chains<'_> {
     }
 
     /// Returns the task that an action of a workflow triggers.
-    pub fn task_of(self, graph: GraphId, namespace: &str, action: &Action) -> StoreResult<Option<TaskState>> {
+    pub fn task_of(self, namespace: &str, action: &Action) -> StoreResult<Option<TaskState>> {
         let ActionKind::Task(name) = &action.kind else { return Ok(None) };
         let name = TaskName { namespace: namespace.to_owned(), name: name.clone() };
-        schema::find_task(self.0, graph.0.place().partition(), &name)
+        schema::find_task(self.0, &name)
     }
 
     /// Returns whether an action's work is `at_most_once`. That of a child workflow is judged by its steps.
     pub fn is_at_most_once(self, run: &WorkflowRun, action: &Action) -> StoreResult<bool> {
-        let task = self.task_of(run.version(), &run.context.namespace, action)?;
+        let task = self.task_of(&run.context.namespace, action)?;
         let spec = task.map(|task| schema::required_spec(self.0, task.id, task.version)).transpose()?;
         let spec = spec.as_ref().or(action.spec()).filter(|spec| spec.target.workflow().is_none());
         Ok(spec.is_some_and(|spec| spec.delivery == Delivery::AtMostOnce))
@@ -105,7 +104,7 @@ impl Chains<'_> {
         if row.stands() || !(is_begun || has_failed_run) {
             return Ok(None);
         }
-        let task = self.task_of(run.version(), &run.context.namespace, action)?;
+        let task = self.task_of(&run.context.namespace, action)?;
         let earlier = row.record.latest.map(|id| self.newest(id)).transpose()?.and_then(|(_, run)| run);
         if self.loses_journal(row, earlier.as_ref(), task.as_ref())? {
             return Ok(Some(match run.retry.as_ref().is_some_and(|source| source.from.contains(step)) {
@@ -144,7 +143,7 @@ impl Chains<'_> {
         }
         let spec_of = |(task, version)| schema::required_spec(self.0, task, version);
         let action = step.action(is_undo);
-        let now = match self.task_of(run.version(), &run.context.namespace, action)? {
+        let now = match self.task_of(&run.context.namespace, action)? {
             Some(task) => Some(spec_of((task.id, task.version))?),
             None => action.spec().cloned(),
         };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use campanile_model::codec::{self, CodecError};
 use campanile_model::{
-    AttemptResult, Level, Millis, Next, NodeId, OnFinish, OpenRange, Origin, Overlap, Partition, Retention, Run, RunId,
-    RunState, Tally, TaskId, TaskState, TaskStatus, Timestamp, Token,
+    AttemptResult, Level, Millis, Next, NodeId, OnFinish, OpenRange, Origin, Overlap, Retention, Run, RunId, RunState,
+    Tally, TaskId, TaskState, TaskStatus, Timestamp, Token,
 };
 
 use crate::dump::{DumpPage, Loader};
@@ -76,11 +76,11 @@ fn convert(family: Family, (mut key, mut value): KeyValue) -> StoreResult<KeyVal
         // A task's timer had version 3, and the other timers version 1.
         schema::TIME => value.first_mut().into_iter().for_each(|version| *version = 1),
         // The key ends with a key of `idem`.
-        schema::IDEM_EXPIRY => key.insert(key.len().min(8), Partition::FIRST.0),
+        schema::IDEM_EXPIRY => key.insert(key.len().min(8), schema::PARTITION),
         _ => {}
     }
     if [schema::META, schema::NAMES, schema::TIME, schema::IDEM, schema::IDEM_EXPIRY, schema::NODES].contains(&family) {
-        key.insert(0, Partition::FIRST.0);
+        key.insert(0, schema::PARTITION);
     }
     Ok((key, value))
 }

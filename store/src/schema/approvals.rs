@@ -5,9 +5,9 @@
 //! | 0, namespace, 0, `RunId`, step | empty |
 //! | 1 | `IndexCursor`: the live runs after this one may have steps that began to wait below level 17 |
 
-use campanile_model::{Partition, RunId, WorkflowRun};
+use campanile_model::{RunId, WorkflowRun};
 
-use super::keys::kind_key;
+use super::keys::{PARTITION, kind_key};
 use super::rows::{bad_key, get, scan_prefix, set};
 use super::run_index::IndexCursor;
 use super::runs::run_key;
@@ -31,25 +31,24 @@ pub(crate) fn set_approval(overlay: &mut Overlay, run: &WorkflowRun, step: u32, 
 
 /// The step of a durable function is its position in the journal.
 pub(crate) fn list_approval(overlay: &mut Overlay, namespace: &str, run: RunId, step: u32, is_waiting: bool) {
-    let key = kind_key(run.place().partition(), STEP, namespace, &approval_position(run, step));
+    let key = kind_key(STEP, namespace, &approval_position(run, step));
     if is_waiting { overlay.put(APPROVALS, key, Vec::new()) } else { overlay.delete(APPROVALS, key) }
 }
 
 /// Iterates over a namespace's waiting steps after a position, oldest run first.
 pub(crate) fn approvals<'a>(
     read: &'a dyn Read,
-    partition: Partition,
     namespace: &str,
     after: &[u8],
 ) -> impl Iterator<Item = StoreResult<(RunId, u32)>> + use<'a> {
-    let [prefix, after] = [&[][..], after].map(|rest| kind_key(partition, STEP, namespace, rest));
+    let [prefix, after] = [&[][..], after].map(|rest| kind_key(STEP, namespace, rest));
     scan_prefix(read, APPROVALS, &prefix, Some(&after)).map(|row| parse_key(&row?.0))
 }
 
 /// Iterates over the waiting steps of all namespaces.
 #[cfg(any(test, madsim))]
-pub(crate) fn all_approvals(read: &dyn Read, partition: Partition) -> impl Iterator<Item = StoreResult<(RunId, u32)>> {
-    scan_prefix(read, APPROVALS, &[partition.0, STEP], None).map(|row| parse_key(&row?.0))
+pub(crate) fn all_approvals(read: &dyn Read) -> impl Iterator<Item = StoreResult<(RunId, u32)>> {
+    scan_prefix(read, APPROVALS, &[PARTITION, STEP], None).map(|row| parse_key(&row?.0))
 }
 
 fn parse_key(key: &[u8]) -> StoreResult<(RunId, u32)> {
@@ -58,10 +57,10 @@ fn parse_key(key: &[u8]) -> StoreResult<(RunId, u32)> {
     Ok((RunId(u64::from_be_bytes(*run)), u32::from_be_bytes(*step)))
 }
 
-pub(crate) fn approvals_cursor(read: &dyn Read, partition: Partition) -> StoreResult<Option<RunId>> {
-    Ok(get(read, APPROVALS, &[partition.0, CURSOR])?.map(|IndexCursor { after }| after))
+pub(crate) fn approvals_cursor(read: &dyn Read) -> StoreResult<Option<RunId>> {
+    Ok(get(read, APPROVALS, &[PARTITION, CURSOR])?.map(|IndexCursor { after }| after))
 }
 
-pub(crate) fn set_approvals_cursor(overlay: &mut Overlay, partition: Partition, after: Option<RunId>) {
-    set(overlay, APPROVALS, vec![partition.0, CURSOR], after.map(|after| IndexCursor { after }).as_ref());
+pub(crate) fn set_approvals_cursor(overlay: &mut Overlay, after: Option<RunId>) {
+    set(overlay, APPROVALS, vec![PARTITION, CURSOR], after.map(|after| IndexCursor { after }).as_ref());
 }

@@ -8,9 +8,9 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{Backfills, Partition, TaskId, TaskState, Timestamp};
+use campanile_model::{Backfills, TaskId, TaskState, Timestamp};
 
-use super::keys::kind_key;
+use super::keys::{PARTITION, kind_key};
 use super::rows::{decode, get, put, scan_prefix};
 use super::tasks::task_key;
 use crate::engine::{Family, Read};
@@ -49,11 +49,11 @@ impl Versioned for BackfillTimes {
 }
 
 fn key(kind: u8, task: TaskId) -> Vec<u8> {
-    [&[task.place().partition().0, kind][..], &task_key(task)].concat()
+    [&[PARTITION, kind][..], &task_key(task)].concat()
 }
 
 fn timer_key(task: &TaskState) -> Vec<u8> {
-    kind_key(task.id.place().partition(), TIMER, &task.namespace, &task_key(task.id))
+    kind_key(TIMER, &task.namespace, &task_key(task.id))
 }
 
 pub(crate) fn backfills(read: &dyn Read, task: TaskId) -> StoreResult<Backfills> {
@@ -81,12 +81,8 @@ pub(crate) fn backfill_timer(read: &dyn Read, task: &TaskState) -> StoreResult<O
 }
 
 /// Reads the timers of the backfills in progress, in one namespace or in all.
-pub(crate) fn backfill_timers(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: Option<&str>,
-) -> StoreResult<Vec<BackfillTimer>> {
-    let prefix = namespace.map_or(vec![partition.0, TIMER], |namespace| kind_key(partition, TIMER, namespace, &[]));
+pub(crate) fn backfill_timers(read: &dyn Read, namespace: Option<&str>) -> StoreResult<Vec<BackfillTimer>> {
+    let prefix = namespace.map_or(vec![PARTITION, TIMER], |namespace| kind_key(TIMER, namespace, &[]));
     scan_prefix(read, BACKFILLS, &prefix, None).map(|row| decode(&row?.1)).collect()
 }
 

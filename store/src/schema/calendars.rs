@@ -9,9 +9,9 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{CalendarChange, CalendarRow, Partition, TaskId};
+use campanile_model::{CalendarChange, CalendarRow, TaskId};
 
-use super::keys::kind_key;
+use super::keys::{PARTITION, kind_key};
 use super::names::parse_subspace_key;
 use super::rows::{bad_key, decode, delete_prefix, get, put, scan_prefix};
 use super::tasks::task_key;
@@ -29,14 +29,13 @@ const REARM: u8 = 3;
 /// Identifies a calendar.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CalendarKey<'a> {
-    pub partition: Partition,
     pub namespace: &'a str,
     pub name: &'a str,
 }
 
 impl CalendarKey<'_> {
     fn key(self, kind: u8) -> Vec<u8> {
-        kind_key(self.partition, kind, self.namespace, self.name.as_bytes())
+        kind_key(kind, self.namespace, self.name.as_bytes())
     }
 
     fn user_key(self, task: &[u8]) -> Vec<u8> {
@@ -62,16 +61,12 @@ pub struct PendingRearm {
 }
 
 /// Reads the last change to a namespace's calendars. It is absent if the namespace never had any.
-pub(crate) fn calendar_change(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: &str,
-) -> StoreResult<Option<CalendarChange>> {
-    get(read, CALENDARS, &kind_key(partition, CHANGE, namespace, &[]))
+pub(crate) fn calendar_change(read: &dyn Read, namespace: &str) -> StoreResult<Option<CalendarChange>> {
+    get(read, CALENDARS, &kind_key(CHANGE, namespace, &[]))
 }
 
 pub(crate) fn put_calendar_change(overlay: &mut Overlay, calendar: CalendarKey<'_>, change: &CalendarChange) {
-    put(overlay, CALENDARS, kind_key(calendar.partition, CHANGE, calendar.namespace, &[]), change);
+    put(overlay, CALENDARS, kind_key(CHANGE, calendar.namespace, &[]), change);
 }
 
 pub(crate) fn calendar(read: &dyn Read, calendar: CalendarKey<'_>) -> StoreResult<Option<CalendarRow>> {
@@ -100,9 +95,9 @@ pub(crate) fn delete_calendar(overlay: &mut Overlay, calendar: CalendarKey<'_>) 
     set_rearm_cursor(overlay, calendar, None);
 }
 
-pub(crate) fn delete_namespace_calendars(overlay: &mut Overlay, partition: Partition, namespace: &str) {
+pub(crate) fn delete_namespace_calendars(overlay: &mut Overlay, namespace: &str) {
     for kind in [CHANGE, CALENDAR, REARM] {
-        delete_prefix(overlay, CALENDARS, kind_key(partition, kind, namespace, &[]));
+        delete_prefix(overlay, CALENDARS, kind_key(kind, namespace, &[]));
     }
 }
 
@@ -130,8 +125,8 @@ pub(crate) fn set_rearm_cursor(overlay: &mut Overlay, calendar: CalendarKey<'_>,
     }
 }
 
-pub(crate) fn pending_rearms(read: &dyn Read, partition: Partition) -> StoreResult<Vec<PendingRearm>> {
-    let rows = scan_prefix(read, CALENDARS, &[partition.0, REARM], None).map(|row| {
+pub(crate) fn pending_rearms(read: &dyn Read) -> StoreResult<Vec<PendingRearm>> {
+    let rows = scan_prefix(read, CALENDARS, &[PARTITION, REARM], None).map(|row| {
         let (key, value) = row?;
         let (namespace, calendar) = parse_subspace_key(&key).ok_or_else(|| bad_key(CALENDARS, &key))?;
         let RearmCursor { after } = decode(&value)?;
@@ -142,6 +137,6 @@ pub(crate) fn pending_rearms(read: &dyn Read, partition: Partition) -> StoreResu
 
 /// Counts the rows that link a calendar to a task.
 #[cfg(any(test, madsim))]
-pub(crate) fn count_calendar_users(read: &dyn Read, partition: Partition) -> usize {
-    scan_prefix(read, CALENDARS, &[partition.0, USER], None).count()
+pub(crate) fn count_calendar_users(read: &dyn Read) -> usize {
+    scan_prefix(read, CALENDARS, &[PARTITION, USER], None).count()
 }

@@ -5,9 +5,9 @@
 //! | 0, `TaskId` | `TaskCounts` |
 //! | 1, namespace, 0 | `JobCounts` |
 
-use campanile_model::{JobCounts, Partition, TaskCounts, TaskId};
+use campanile_model::{JobCounts, TaskCounts, TaskId};
 
-use super::keys::kind_key;
+use super::keys::{PARTITION, kind_key};
 use super::rows::{get, set};
 use super::tasks::task_key;
 use crate::engine::{Family, Read};
@@ -20,7 +20,7 @@ const OF_TASK: u8 = 0;
 const OF_NAMESPACE: u8 = 1;
 
 fn task_counts_key(task: TaskId) -> Vec<u8> {
-    [&[task.place().partition().0, OF_TASK][..], &task_key(task)].concat()
+    [&[PARTITION, OF_TASK][..], &task_key(task)].concat()
 }
 
 pub(crate) fn task_counts(read: &dyn Read, task: TaskId) -> StoreResult<TaskCounts> {
@@ -31,11 +31,11 @@ pub(crate) fn put_task_counts(overlay: &mut Overlay, task: TaskId, counts: TaskC
     set(overlay, COUNTS, task_counts_key(task), (counts != TaskCounts::default()).then_some(&counts));
 }
 
-pub(crate) fn job_counts(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<JobCounts> {
-    Ok(get(read, COUNTS, &kind_key(partition, OF_NAMESPACE, namespace, &[]))?.unwrap_or_default())
+pub(crate) fn job_counts(read: &dyn Read, namespace: &str) -> StoreResult<JobCounts> {
+    Ok(get(read, COUNTS, &kind_key(OF_NAMESPACE, namespace, &[]))?.unwrap_or_default())
 }
 
-pub(crate) fn put_job_counts(overlay: &mut Overlay, partition: Partition, namespace: &str, counts: JobCounts) {
-    let key = kind_key(partition, OF_NAMESPACE, namespace, &[]);
+pub(crate) fn put_job_counts(overlay: &mut Overlay, namespace: &str, counts: JobCounts) {
+    let key = kind_key(OF_NAMESPACE, namespace, &[]);
     set(overlay, COUNTS, key, (counts != JobCounts::default()).then_some(&counts));
 }

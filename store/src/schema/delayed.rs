@@ -9,9 +9,9 @@
 
 use std::ops::Bound;
 
-use campanile_model::{DelayTimer, DelayedJob, Partition, RunId, TaskId, Timestamp};
+use campanile_model::{DelayTimer, DelayedJob, RunId, TaskId, Timestamp};
 
-use super::keys::{decode_instant, encode_instant};
+use super::keys::{PARTITION, decode_instant, encode_instant};
 use super::rows::{bad_key, decode, get, put};
 use super::run_index::RunPosition;
 use super::runs::{parse_run_suffix, run_key};
@@ -27,28 +27,28 @@ const TIMER: u8 = 1;
 const OF_TASK: u8 = 2;
 const TURN: u8 = 3;
 
-fn id_key(partition: Partition, kind: u8, id: RunId) -> Vec<u8> {
-    [&[partition.0, kind][..], &run_key(id)].concat()
+fn id_key(kind: u8, id: RunId) -> Vec<u8> {
+    [&[PARTITION, kind][..], &run_key(id)].concat()
 }
 
 fn job_key(id: RunId) -> Vec<u8> {
-    id_key(id.place().partition(), JOB, id)
+    id_key(JOB, id)
 }
 
 fn turn_key(turn: RunId) -> Vec<u8> {
-    id_key(turn.place().partition(), TURN, turn)
+    id_key(TURN, turn)
 }
 
-fn timer_prefix(partition: Partition, at: Timestamp) -> Vec<u8> {
-    [&[partition.0, TIMER][..], &encode_instant(at)].concat()
+fn timer_prefix(at: Timestamp) -> Vec<u8> {
+    [&[PARTITION, TIMER][..], &encode_instant(at)].concat()
 }
 
 fn delay_timer_key(DelayTimer { at, task, job }: DelayTimer) -> Vec<u8> {
-    [&timer_prefix(task.place().partition(), at)[..], &task_key(task), &run_key(job.unwrap_or_default())].concat()
+    [&timer_prefix(at)[..], &task_key(task), &run_key(job.unwrap_or_default())].concat()
 }
 
 fn of_task_key(task: TaskId, due_at: Timestamp, id: RunId) -> Vec<u8> {
-    [&[task.place().partition().0, OF_TASK][..], &task_key(task), &encode_instant(due_at), &run_key(id)].concat()
+    [&[PARTITION, OF_TASK][..], &task_key(task), &encode_instant(due_at), &run_key(id)].concat()
 }
 
 pub(crate) fn delayed_job(read: &dyn Read, id: RunId) -> StoreResult<Option<DelayedJob>> {
@@ -63,12 +63,11 @@ pub(crate) fn required_delayed_job(read: &dyn Read, id: RunId) -> StoreResult<De
 /// Iterates over the jobs of all namespaces whose ids are at least `from` and below `before`.
 pub(crate) fn delayed_jobs<'a>(
     read: &'a dyn Read,
-    partition: Partition,
     from: RunId,
     before: RunId,
     newest_first: bool,
 ) -> impl Iterator<Item = StoreResult<DelayedJob>> + use<'a> {
-    let [lower, upper] = [from, before.max(from)].map(|id| id_key(partition, JOB, id));
+    let [lower, upper] = [from, before.max(from)].map(|id| id_key(JOB, id));
     read.scan(DELAYED, Bound::Included(&lower), Bound::Excluded(&upper), newest_first).map(|row| decode(&row?.1))
 }
 
@@ -104,13 +103,9 @@ pub(crate) fn delete_delayed_job(overlay: &mut Overlay, job: &DelayedJob) {
 }
 
 /// Iterates over the timers from `from` on, soonest first.
-pub(crate) fn delay_timers(
-    read: &dyn Read,
-    partition: Partition,
-    from: Timestamp,
-) -> impl Iterator<Item = StoreResult<DelayTimer>> {
-    let lower = timer_prefix(partition, from);
-    let upper = [partition.0, TIMER + 1];
+pub(crate) fn delay_timers(read: &dyn Read, from: Timestamp) -> impl Iterator<Item = StoreResult<DelayTimer>> {
+    let lower = timer_prefix(from);
+    let upper = [PARTITION, TIMER + 1];
     read.scan(DELAYED, Bound::Included(&lower), Bound::Excluded(&upper), false).map(|row| {
         let (key, _) = row?;
         let (&[at, task, job], []) = key[2..].as_chunks() else { return Err(bad_key(DELAYED, &key)) };
@@ -144,6 +139,6 @@ pub(crate) fn delete_turn(overlay: &mut Overlay, turn: RunId) {
     overlay.delete(DELAYED, turn_key(turn));
 }
 
-pub(crate) fn delayed_job_prefix(partition: Partition) -> [u8; 2] {
-    [partition.0, JOB]
+pub(crate) fn delayed_job_prefix() -> [u8; 2] {
+    [PARTITION, JOB]
 }

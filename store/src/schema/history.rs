@@ -7,8 +7,9 @@
 //! | `TaskId` | `Pauses` |
 //! | the partition | `Outages` |
 
-use campanile_model::{Outages, Partition, Pauses, TaskId, VersionRecord};
+use campanile_model::{Outages, Pauses, TaskId, VersionRecord};
 
+use super::keys::PARTITION;
 use super::rows::{get, put};
 use super::specs::version_key;
 use super::tasks::task_key;
@@ -42,10 +43,10 @@ pub(crate) fn delete_pauses(overlay: &mut Overlay, task: TaskId) {
     overlay.delete(HISTORY, task_key(task).to_vec());
 }
 
-pub(crate) fn outages(read: &dyn Read, partition: Partition) -> StoreResult<Outages> {
-    Ok(get(read, HISTORY, &[partition.0])?.unwrap_or_default())
+pub(crate) fn outages(read: &dyn Read) -> StoreResult<Outages> {
+    Ok(get(read, HISTORY, &[PARTITION])?.unwrap_or_default())
 }
 
-pub(crate) fn put_outages(overlay: &mut Overlay, partition: Partition, outages: &Outages) {
-    super::rows::set(overlay, HISTORY, vec![partition.0], (!outages.0.is_empty()).then_some(outages));
+pub(crate) fn put_outages(overlay: &mut Overlay, outages: &Outages) {
+    super::rows::set(overlay, HISTORY, vec![PARTITION], (!outages.0.is_empty()).then_some(outages));
 }

@@ -6,7 +6,7 @@
 //! | `idem`: namespace, 0, [`TtlKeyKind`], key | `IdempotencyRow` |
 //! | `idem_expiry`: `expires_at`, the key in `idem` | [`LONG_KEY`], or empty |
 
-use campanile_model::{BreakerState, IdempotencyRow, Partition, Timestamp};
+use campanile_model::{BreakerState, IdempotencyRow, Timestamp};
 
 use super::keys::{decode_instant, instant_prefix, namespaced_key, parse_key_namespace};
 use super::rows::{get, put};
@@ -40,13 +40,13 @@ impl TtlKeyKind {
 }
 
 /// Returns the key in `idem` for a [`campanile_model::JobOptions::content_key`].
-pub fn content_key(partition: Partition, namespace: &str, key: u128) -> Vec<u8> {
-    ttl_key(partition, TtlKeyKind::Content, namespace, &format!("{key:032x}"))
+pub fn content_key(namespace: &str, key: u128) -> Vec<u8> {
+    ttl_key(TtlKeyKind::Content, namespace, &format!("{key:032x}"))
 }
 
 /// Returns the key in `idem` for a `rate_limit`, `dedup` or `breaker` key.
-pub fn ttl_key(partition: Partition, kind: TtlKeyKind, namespace: &str, key: &str) -> Vec<u8> {
-    let mut bytes = namespaced_key(partition, namespace, "");
+pub fn ttl_key(kind: TtlKeyKind, namespace: &str, key: &str) -> Vec<u8> {
+    let mut bytes = namespaced_key(namespace, "");
     bytes.push(kind as u8);
     bytes.extend_from_slice(key.as_bytes());
     bytes
@@ -60,7 +60,7 @@ pub fn ttl_key_kind(key: &[u8]) -> Option<TtlKeyKind> {
 
 /// Returns the key in `idem_expiry` for a key of `idem`.
 pub fn expiry_key(expires_at: Timestamp, idem_key: &[u8]) -> Vec<u8> {
-    let mut bytes = instant_prefix(Partition(idem_key.first().copied().unwrap_or_default()), expires_at).to_vec();
+    let mut bytes = instant_prefix(expires_at).to_vec();
     bytes.extend_from_slice(idem_key);
     bytes
 }

@@ -11,7 +11,7 @@ use std::ops::Bound;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::{Marked, Versioned};
-use campanile_model::{Inbox, Partition, StoredEvent, Timestamp};
+use campanile_model::{Inbox, StoredEvent, Timestamp};
 
 use super::keys::{decode_instant, encode_instant, namespaced_key};
 use super::rows::{bad_key, decode, delete_prefix, get, put};
@@ -29,13 +29,12 @@ const HOOK_ID: u8 = 12;
 /// Identifies the rows of one namespace's events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InboxKey<'a> {
-    pub partition: Partition,
     pub namespace: &'a str,
 }
 
 impl InboxKey<'_> {
     pub(super) fn key(self, kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-        let mut key = namespaced_key(self.partition, self.namespace, "");
+        let mut key = namespaced_key(self.namespace, "");
         key.push(kind);
         parts.iter().for_each(|part| key.extend_from_slice(part));
         key
@@ -68,7 +67,7 @@ impl InboxKey<'_> {
 
     /// Deletes all rows of the namespace from a family.
     pub fn delete_all(self, overlay: &mut Overlay, family: Family) {
-        delete_prefix(overlay, family, namespaced_key(self.partition, self.namespace, ""));
+        delete_prefix(overlay, family, namespaced_key(self.namespace, ""));
     }
 }
 

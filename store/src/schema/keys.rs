@@ -4,10 +4,13 @@ use campanile_model::{Partition, Timestamp};
 
 pub use crate::engine::is_empty_range;
 
-/// Prefixes a key that is not an id with its partition.
-pub(super) fn with_partition(partition: Partition, rest: &[u8]) -> Vec<u8> {
+/// The first byte of every key. A cluster has one partition, so it is zero.
+pub(crate) const PARTITION: u8 = Partition::FIRST.0;
+
+/// Prefixes a key that is not an id with the partition.
+pub(super) fn with_partition(rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
-    key.push(partition.0);
+    key.push(PARTITION);
     key.extend_from_slice(rest);
     key
 }
@@ -18,8 +21,8 @@ pub fn encode_instant(at: Timestamp) -> [u8; 8] {
 }
 
 /// Returns the prefix of the keys for the instant `at` in `time` and `idem_expiry`.
-pub fn instant_prefix(partition: Partition, at: Timestamp) -> [u8; 9] {
-    let mut key = [partition.0; 9];
+pub fn instant_prefix(at: Timestamp) -> [u8; 9] {
+    let mut key = [PARTITION; 9];
     key[1..].copy_from_slice(&encode_instant(at));
     key
 }
@@ -30,9 +33,9 @@ pub(super) fn decode_instant(bytes: [u8; 8]) -> Timestamp {
 
 /// Returns the key of a task name in `names`, or of an idempotency key in `idem`. A zero byte ends the namespace, whose
 /// name cannot contain one.
-pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
+pub fn namespaced_key(namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 2 + name.len());
-    key.push(partition.0);
+    key.push(PARTITION);
     key.extend_from_slice(namespace.as_bytes());
     key.push(0);
     key.extend_from_slice(name.as_bytes());
@@ -40,8 +43,8 @@ pub fn namespaced_key(partition: Partition, namespace: &str, name: &str) -> Vec<
 }
 
 /// Like [`namespaced_key`], in a family with several kinds of rows: the kind follows the partition.
-pub(super) fn kind_key(partition: Partition, kind: u8, namespace: &str, rest: &[u8]) -> Vec<u8> {
-    [&[partition.0, kind], namespace.as_bytes(), &[0], rest].concat()
+pub(super) fn kind_key(kind: u8, namespace: &str, rest: &[u8]) -> Vec<u8> {
+    [&[PARTITION, kind], namespace.as_bytes(), &[0], rest].concat()
 }
 
 /// Returns the namespace of a key from [`namespaced_key`]. Does not work for the key of an unnamed task.

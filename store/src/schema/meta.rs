@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::{self, CodecError, Versioned};
-use campanile_model::{Counts, Level, Partition, ShardId, ShardOwner, ShardTable, Timestamp};
+use campanile_model::{Counts, Level, ShardId, ShardOwner, ShardTable, Timestamp};
 
 use super::keys::with_partition;
 use super::rows::{get, put};
@@ -26,8 +26,8 @@ pub const SHARDS: &[u8] = b"shards";
 pub const ACCESS: &[u8] = b"access";
 
 /// Returns the key of a row in `meta`.
-pub fn meta_key(partition: Partition, name: &[u8]) -> Vec<u8> {
-    with_partition(partition, name)
+pub fn meta_key(name: &[u8]) -> Vec<u8> {
+    with_partition(name)
 }
 
 /// The last log entry applied to the state.
@@ -91,36 +91,36 @@ impl Versioned for AccessCounts {
     const NAME: &'static str = "access counts";
 }
 
-pub(crate) fn applied_position(read: &dyn Read, partition: Partition) -> StoreResult<Option<AppliedPosition>> {
-    get(read, META, &meta_key(partition, POSITION))
+pub(crate) fn applied_position(read: &dyn Read) -> StoreResult<Option<AppliedPosition>> {
+    get(read, META, &meta_key(POSITION))
 }
 
-pub(crate) fn globals(read: &dyn Read, partition: Partition) -> StoreResult<Globals> {
-    Ok(get(read, META, &meta_key(partition, GLOBALS))?.unwrap_or_default())
+pub(crate) fn globals(read: &dyn Read) -> StoreResult<Globals> {
+    Ok(get(read, META, &meta_key(GLOBALS))?.unwrap_or_default())
 }
 
 /// Reads the shard table. Until the first node is up, no shard has an owner.
-pub(crate) fn shards(read: &dyn Read, partition: Partition) -> StoreResult<ShardTable> {
-    let table = get(read, META, &meta_key(partition, SHARDS))?;
+pub(crate) fn shards(read: &dyn Read) -> StoreResult<ShardTable> {
+    let table = get(read, META, &meta_key(SHARDS))?;
     Ok(table.unwrap_or_else(|| ShardTable { shards: vec![ShardOwner::default(); usize::from(ShardId::COUNT)] }))
 }
 
-pub(crate) fn access_counts(read: &dyn Read, partition: Partition) -> StoreResult<AccessCounts> {
-    Ok(get(read, META, &meta_key(partition, ACCESS))?.unwrap_or_default())
+pub(crate) fn access_counts(read: &dyn Read) -> StoreResult<AccessCounts> {
+    Ok(get(read, META, &meta_key(ACCESS))?.unwrap_or_default())
 }
 
-pub(crate) fn put_applied_position(overlay: &mut Overlay, partition: Partition, position: &AppliedPosition) {
-    put(overlay, META, meta_key(partition, POSITION), position);
+pub(crate) fn put_applied_position(overlay: &mut Overlay, position: &AppliedPosition) {
+    put(overlay, META, meta_key(POSITION), position);
 }
 
-pub(crate) fn put_globals(overlay: &mut Overlay, partition: Partition, globals: &Globals) {
-    put(overlay, META, meta_key(partition, GLOBALS), globals);
+pub(crate) fn put_globals(overlay: &mut Overlay, globals: &Globals) {
+    put(overlay, META, meta_key(GLOBALS), globals);
 }
 
-pub(crate) fn put_shards(overlay: &mut Overlay, partition: Partition, table: &ShardTable) {
-    put(overlay, META, meta_key(partition, SHARDS), table);
+pub(crate) fn put_shards(overlay: &mut Overlay, table: &ShardTable) {
+    put(overlay, META, meta_key(SHARDS), table);
 }
 
-pub(crate) fn put_access_counts(overlay: &mut Overlay, partition: Partition, counts: &AccessCounts) {
-    put(overlay, META, meta_key(partition, ACCESS), counts);
+pub(crate) fn put_access_counts(overlay: &mut Overlay, counts: &AccessCounts) {
+    put(overlay, META, meta_key(ACCESS), counts);
 }

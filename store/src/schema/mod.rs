@@ -1,7 +1,7 @@
 //! The tables of the state database. Each file declares one table: its family, key, row, reads and writes. Nothing
 //! here makes a decision.
 //!
-//! Every key starts with its partition. Ids already contain it; other keys have it as a prefix byte. Keys are
+//! Every key starts with the partition, a zero byte. Ids already contain it; other keys have it as a prefix. Keys are
 //! big-endian, so that byte order matches value order. Ids are log positions, so rows keyed by id are written almost
 //! sequentially, which suits the memtable. Random keys cost four times as much.
 //!

@@ -6,9 +6,9 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{Partition, RunId, TaskId, TaskName, TaskState, TaskStatus};
+use campanile_model::{RunId, TaskId, TaskName, TaskState, TaskStatus};
 
-use super::keys::namespaced_key;
+use super::keys::{PARTITION, namespaced_key};
 use super::rows::{decode, get, put};
 use super::tasks::{required_task, task, task_key};
 use crate::engine::{Family, KeyValue, Read, Rows};
@@ -61,15 +61,15 @@ impl Subspace {
 }
 
 /// Returns the prefix of all keys in a subspace.
-pub fn subspace_prefix(partition: Partition, kind: Subspace) -> [u8; 2] {
-    [partition.0, kind as u8]
+pub fn subspace_prefix(kind: Subspace) -> [u8; 2] {
+    [PARTITION, kind as u8]
 }
 
 /// Returns the key of a named row in a subspace, such as a queue or a worker. With an empty name, returns the prefix of
 /// all such rows in the namespace.
-pub fn subspace_key(partition: Partition, kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
+pub fn subspace_key(kind: Subspace, namespace: &str, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 3 + name.len());
-    key.extend_from_slice(&subspace_prefix(partition, kind));
+    key.extend_from_slice(&subspace_prefix(kind));
     key.extend_from_slice(namespace.as_bytes());
     key.push(0);
     key.extend_from_slice(name.as_bytes());
@@ -92,15 +92,15 @@ pub(crate) fn with_subspace(key: &[u8], kind: Subspace, extra: usize) -> Vec<u8>
 
 /// Returns the key of an unnamed task in `names`. Unnamed tasks sort by id, after the namespace's named tasks.
 pub fn unnamed_task_key(namespace: &str, id: TaskId) -> Vec<u8> {
-    let mut key = unnamed_task_prefix(id.place().partition(), namespace);
+    let mut key = unnamed_task_prefix(namespace);
     key.extend_from_slice(&task_key(id));
     key
 }
 
 /// Returns the key prefix of a namespace's unnamed tasks.
-pub fn unnamed_task_prefix(partition: Partition, namespace: &str) -> Vec<u8> {
+pub fn unnamed_task_prefix(namespace: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(namespace.len() + 10);
-    key.push(partition.0);
+    key.push(PARTITION);
     key.extend_from_slice(namespace.as_bytes());
     key.push(1);
     key
@@ -116,8 +116,8 @@ impl Versioned for NameRow {
     const NAME: &'static str = "task name";
 }
 
-pub(super) fn task_id_by_name(read: &dyn Read, partition: Partition, task: &TaskName) -> StoreResult<Option<TaskId>> {
-    let row: Option<NameRow> = get(read, NAMES, &namespaced_key(partition, &task.namespace, &task.name))?;
+pub(super) fn task_id_by_name(read: &dyn Read, task: &TaskName) -> StoreResult<Option<TaskId>> {
+    let row: Option<NameRow> = get(read, NAMES, &namespaced_key(&task.namespace, &task.name))?;
     Ok(row.map(|row| row.task))
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn visit_first_rows(
 pub(crate) fn task_name_key(task: &TaskState) -> Vec<u8> {
     match task.name.as_str() {
         "" => unnamed_task_key(&task.namespace, task.id),
-        name => namespaced_key(task.id.place().partition(), &task.namespace, name),
+        name => namespaced_key(&task.namespace, name),
     }
 }
 
@@ -174,22 +174,26 @@ pub(crate) fn delete_task_name(overlay: &mut Overlay, task: &TaskState) {
 }
 
 /// Finds a task by the name that a client uses, which may be the text of its id. Ignores deleted tasks.
-pub(crate) fn find_task(read: &dyn Read, partition: Partition, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
-    Ok(find_any_task(read, partition, task_name)?.filter(|task| task.status != TaskStatus::Deleted))
+pub(crate) fn find_task(read: &dyn Read, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
+    Ok(find_any_task(read, task_name)?.filter(|task| task.status != TaskStatus::Deleted))
 }
 
 /// Like [`find_task`], but also finds a deleted task by its id, and one that is being deleted by its name.
-pub(crate) fn find_any_task(
-    read: &dyn Read,
-    partition: Partition,
-    task_name: &TaskName,
-) -> StoreResult<Option<TaskState>> {
+pub(crate) fn find_any_task(read: &dyn Read, task_name: &TaskName) -> StoreResult<Option<TaskState>> {
     let found = match task_name.name.parse::<TaskId>() {
         Ok(id) => task(read, id)?,
-        Err(_) => match task_id_by_name(read, partition, task_name)? {
+        Err(_) => match task_id_by_name(read, task_name)? {
             Some(id) => Some(required_task(read, id)?),
             None => None,
         },
     };
     Ok(found.filter(|task| task.namespace == task_name.namespace))
+}
+
+pub fn queue_key(namespace: &str, queue: &str) -> Vec<u8> {
+    subspace_key(Subspace::Queue, namespace, queue)
+}
+
+pub fn worker_key(namespace: &str, name: &str) -> Vec<u8> {
+    subspace_key(Subspace::Worker, namespace, name)
 }

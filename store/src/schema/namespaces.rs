@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use campanile_model::{DEFAULT_NAMESPACE, Namespace, Partition};
+use campanile_model::{DEFAULT_NAMESPACE, Namespace};
 
 use super::keys::with_partition;
 use super::meta::Globals;
@@ -20,8 +20,8 @@ use crate::overlay::Overlay;
 pub const NAMESPACES: Family = Family::new("namespaces");
 
 /// Returns a namespace's key in `namespaces`.
-pub fn namespace_key(partition: Partition, name: &str) -> Vec<u8> {
-    with_partition(partition, name.as_bytes())
+pub fn namespace_key(name: &str) -> Vec<u8> {
+    with_partition(name.as_bytes())
 }
 
 /// Returns the name in a key of `namespaces`.
@@ -43,22 +43,17 @@ pub(crate) fn namespaces(read: &dyn Read, globals: &Globals) -> StoreResult<BTre
     Ok(namespaces)
 }
 
-pub(crate) fn namespace(
-    read: &dyn Read,
-    partition: Partition,
-    globals: &Globals,
-    name: &str,
-) -> StoreResult<Option<Namespace>> {
+pub(crate) fn namespace(read: &dyn Read, globals: &Globals, name: &str) -> StoreResult<Option<Namespace>> {
     if !legacy::has_namespace_rows(globals.level) {
         return Ok((name == DEFAULT_NAMESPACE).then(|| legacy::default_namespace(globals.counts)));
     }
-    get(read, NAMESPACES, &namespace_key(partition, name))
+    get(read, NAMESPACES, &namespace_key(name))
 }
 
-pub(crate) fn put_namespace(overlay: &mut Overlay, partition: Partition, name: &str, row: &Namespace) {
-    put(overlay, NAMESPACES, namespace_key(partition, name), row);
+pub(crate) fn put_namespace(overlay: &mut Overlay, name: &str, row: &Namespace) {
+    put(overlay, NAMESPACES, namespace_key(name), row);
 }
 
-pub(crate) fn delete_namespace(overlay: &mut Overlay, partition: Partition, name: &str) {
-    overlay.delete(NAMESPACES, namespace_key(partition, name));
+pub(crate) fn delete_namespace(overlay: &mut Overlay, name: &str) {
+    overlay.delete(NAMESPACES, namespace_key(name));
 }

@@ -10,9 +10,9 @@ use std::ops::Bound;
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{Millis, MinuteCounts, Partition, Run, RunId, RunState, TaskId, Timestamp};
+use campanile_model::{Millis, MinuteCounts, Run, RunId, RunState, TaskId, Timestamp};
 
-use super::keys::{decode_instant, encode_instant, kind_key};
+use super::keys::{PARTITION, decode_instant, encode_instant, kind_key};
 use super::rows::{bad_key, decode, delete_prefix, get, put, scan_prefix};
 use super::runs::run_key;
 use super::tasks::task_key;
@@ -46,13 +46,13 @@ pub(crate) fn state_number(state: RunState) -> usize {
     RunState::FINISHED.iter().position(|finished| *finished == state).expect("only finished runs are indexed")
 }
 
-fn index_key(partition: Partition, namespace: &str, state: RunState, (at, run): RunPosition) -> Vec<u8> {
+fn index_key(namespace: &str, state: RunState, (at, run): RunPosition) -> Vec<u8> {
     let state = [0, state_number(state) as u8];
-    [&[partition.0, RUN], namespace.as_bytes(), &state, &encode_instant(at), &run_key(run)].concat()
+    [&[PARTITION, RUN], namespace.as_bytes(), &state, &encode_instant(at), &run_key(run)].concat()
 }
 
 fn key_of(run: &Run, namespace: &str) -> Vec<u8> {
-    index_key(run.id.place().partition(), namespace, run.state, (run.finished_at.unwrap_or_default(), run.id))
+    index_key(namespace, run.state, (run.finished_at.unwrap_or_default(), run.id))
 }
 
 pub(crate) fn put_indexed_run(overlay: &mut Overlay, run: &Run, namespace: &str) {
@@ -66,14 +66,13 @@ pub(crate) fn delete_indexed_run(overlay: &mut Overlay, run: &Run, namespace: &s
 /// Iterates over a namespace's runs in one final state from `since` up to `before`, newest first.
 pub(crate) fn indexed_runs<'a>(
     read: &'a dyn Read,
-    partition: Partition,
     namespace: &str,
     state: RunState,
     since: Timestamp,
     before: RunPosition,
 ) -> impl Iterator<Item = StoreResult<(RunPosition, TaskId)>> + use<'a> {
     let first = (since, RunId(0));
-    let [lower, upper] = [first, before.max(first)].map(|position| index_key(partition, namespace, state, position));
+    let [lower, upper] = [first, before.max(first)].map(|position| index_key(namespace, state, position));
     read.scan(RUN_INDEX, Bound::Included(&lower), Bound::Excluded(&upper), true).map(|row| {
         let (key, task) = row?;
         let parse = || {
@@ -87,33 +86,28 @@ pub(crate) fn indexed_runs<'a>(
 
 /// Counts the indexed runs of all namespaces.
 #[cfg(any(test, madsim))]
-pub(crate) fn count_indexed_runs(read: &dyn Read, partition: Partition) -> usize {
-    scan_prefix(read, RUN_INDEX, &[partition.0, RUN], None).count()
+pub(crate) fn count_indexed_runs(read: &dyn Read) -> usize {
+    scan_prefix(read, RUN_INDEX, &[PARTITION, RUN], None).count()
 }
 
-pub(crate) fn index_cursor(read: &dyn Read, partition: Partition) -> StoreResult<Option<RunId>> {
-    Ok(get(read, RUN_INDEX, &[partition.0, CURSOR])?.map(|IndexCursor { after }| after))
+pub(crate) fn index_cursor(read: &dyn Read) -> StoreResult<Option<RunId>> {
+    Ok(get(read, RUN_INDEX, &[PARTITION, CURSOR])?.map(|IndexCursor { after }| after))
 }
 
-pub(crate) fn set_index_cursor(overlay: &mut Overlay, partition: Partition, after: Option<RunId>) {
+pub(crate) fn set_index_cursor(overlay: &mut Overlay, after: Option<RunId>) {
     match after {
-        Some(after) => put(overlay, RUN_INDEX, vec![partition.0, CURSOR], &IndexCursor { after }),
-        None => overlay.delete(RUN_INDEX, vec![partition.0, CURSOR]),
+        Some(after) => put(overlay, RUN_INDEX, vec![PARTITION, CURSOR], &IndexCursor { after }),
+        None => overlay.delete(RUN_INDEX, vec![PARTITION, CURSOR]),
     }
 }
 
-fn counts_key(partition: Partition, namespace: &str, minute: Timestamp) -> Vec<u8> {
+fn counts_key(namespace: &str, minute: Timestamp) -> Vec<u8> {
     let slot = minute.as_millis().div_euclid(60_000).rem_euclid(SLOTS) as u16;
-    kind_key(partition, COUNTS, namespace, &slot.to_be_bytes())
+    kind_key(COUNTS, namespace, &slot.to_be_bytes())
 }
 
-pub(crate) fn minute_counts(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: &str,
-    minute: Timestamp,
-) -> StoreResult<MinuteCounts> {
-    let stored: Option<MinuteCounts> = get(read, RUN_INDEX, &counts_key(partition, namespace, minute))?;
+pub(crate) fn minute_counts(read: &dyn Read, namespace: &str, minute: Timestamp) -> StoreResult<MinuteCounts> {
+    let stored: Option<MinuteCounts> = get(read, RUN_INDEX, &counts_key(namespace, minute))?;
     Ok(stored.filter(|stored| stored.minute == minute).unwrap_or(MinuteCounts {
         minute,
         counts: [0; 5],
@@ -122,24 +116,18 @@ pub(crate) fn minute_counts(
 }
 
 /// Reads a namespace's counts in the order of their slots. Some may be older than a day.
-pub(crate) fn all_minute_counts(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: &str,
-) -> StoreResult<Vec<MinuteCounts>> {
-    scan_prefix(read, RUN_INDEX, &kind_key(partition, COUNTS, namespace, &[]), None)
-        .map(|row| decode(&row?.1))
-        .collect()
+pub(crate) fn all_minute_counts(read: &dyn Read, namespace: &str) -> StoreResult<Vec<MinuteCounts>> {
+    scan_prefix(read, RUN_INDEX, &kind_key(COUNTS, namespace, &[]), None).map(|row| decode(&row?.1)).collect()
 }
 
-pub(crate) fn put_minute_counts(overlay: &mut Overlay, partition: Partition, namespace: &str, counts: &MinuteCounts) {
-    put(overlay, RUN_INDEX, counts_key(partition, namespace, counts.minute), counts);
+pub(crate) fn put_minute_counts(overlay: &mut Overlay, namespace: &str, counts: &MinuteCounts) {
+    put(overlay, RUN_INDEX, counts_key(namespace, counts.minute), counts);
 }
 
-pub(crate) fn delete_minute_counts(overlay: &mut Overlay, partition: Partition, namespace: &str) {
-    delete_prefix(overlay, RUN_INDEX, kind_key(partition, COUNTS, namespace, &[]));
+pub(crate) fn delete_minute_counts(overlay: &mut Overlay, namespace: &str) {
+    delete_prefix(overlay, RUN_INDEX, kind_key(COUNTS, namespace, &[]));
 }
 
-pub(crate) fn indexed_run_prefix(partition: Partition) -> [u8; 2] {
-    [partition.0, RUN]
+pub(crate) fn indexed_run_prefix() -> [u8; 2] {
+    [PARTITION, RUN]
 }

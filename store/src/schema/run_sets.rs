@@ -9,9 +9,9 @@
 
 use std::ops::{Bound, Range};
 
-use campanile_model::{Partition, Run, RunId, RunState};
+use campanile_model::{Run, RunId, RunState};
 
-use super::keys::prefix_end;
+use super::keys::{PARTITION, prefix_end};
 use super::rows::{bad_key, get, put};
 use super::run_index::IndexCursor;
 use crate::engine::{Family, Read};
@@ -85,9 +85,9 @@ impl<'a> RunSet<'a> {
         Self { kind: RunKind::Delayed, namespace, queue: "" }
     }
 
-    pub fn prefix(self, partition: Partition) -> Vec<u8> {
+    pub fn prefix(self) -> Vec<u8> {
         let mut prefix = Vec::with_capacity(self.namespace.len() + self.queue.len() + 12);
-        prefix.extend_from_slice(&[partition.0, self.kind as u8]);
+        prefix.extend_from_slice(&[PARTITION, self.kind as u8]);
         for name in [self.namespace, self.queue] {
             prefix.extend_from_slice(name.as_bytes());
             prefix.push(0);
@@ -113,7 +113,7 @@ pub(crate) fn set_member(
     id: RunId,
     is_member: bool,
 ) -> StoreResult<()> {
-    let key = row_key(set.prefix(id.place().partition()), id);
+    let key = row_key(set.prefix(), id);
     let stored = match base {
         Some(base) => Layered { base, overlay }.get(RUN_SETS, &key)?.map(|row| parse_bits(&key, &row)),
         None => overlay.change(RUN_SETS, &key).flatten().map(|row| parse_bits(&key, row)),
@@ -131,11 +131,10 @@ pub(crate) fn set_member(
 /// Returns the prefixes of the sets of a kind that have runs, each with the name of its queue.
 pub(crate) fn set_prefixes(
     read: &dyn Read,
-    partition: Partition,
     kind: RunKind,
     namespace: Option<&str>,
 ) -> StoreResult<Vec<(Vec<u8>, String)>> {
-    let mut lower = vec![partition.0, kind as u8];
+    let mut lower = vec![PARTITION, kind as u8];
     lower.extend(namespace.iter().flat_map(|namespace| namespace.bytes().chain([0])));
     let mut upper = prefix_end(&lower).expect("a kind is below 255");
     let mut sets = Vec::new();
@@ -175,17 +174,17 @@ pub(crate) fn set_members<'a>(
     })
 }
 
-pub(crate) fn run_sets_cursor(read: &dyn Read, partition: Partition) -> StoreResult<Option<RunId>> {
-    Ok(get(read, RUN_SETS, &[partition.0, CURSOR])?.map(|IndexCursor { after }| after))
+pub(crate) fn run_sets_cursor(read: &dyn Read) -> StoreResult<Option<RunId>> {
+    Ok(get(read, RUN_SETS, &[PARTITION, CURSOR])?.map(|IndexCursor { after }| after))
 }
 
-pub(crate) fn set_run_sets_cursor(overlay: &mut Overlay, partition: Partition, after: Option<RunId>) {
+pub(crate) fn set_run_sets_cursor(overlay: &mut Overlay, after: Option<RunId>) {
     match after {
-        Some(after) => put(overlay, RUN_SETS, vec![partition.0, CURSOR], &IndexCursor { after }),
-        None => overlay.delete(RUN_SETS, vec![partition.0, CURSOR]),
+        Some(after) => put(overlay, RUN_SETS, vec![PARTITION, CURSOR], &IndexCursor { after }),
+        None => overlay.delete(RUN_SETS, vec![PARTITION, CURSOR]),
     }
 }
 
-pub(crate) fn delete_run_sets(overlay: &mut Overlay, partition: Partition) {
-    overlay.delete_range(RUN_SETS, vec![partition.0, CURSOR], vec![partition.0, u8::MAX]);
+pub(crate) fn delete_run_sets(overlay: &mut Overlay) {
+    overlay.delete_range(RUN_SETS, vec![PARTITION, CURSOR], vec![PARTITION, u8::MAX]);
 }

@@ -17,11 +17,11 @@
 
 use campanile_model::codec::Versioned;
 use campanile_model::{
-    AbandonedSession, Alert, AlertRule, BrokerSpec, HookCounts, HookSpec, KeptMessage, NodeInfo, Notification,
-    Partition, Plugin, PluginModule, SourceRow,
+    AbandonedSession, Alert, AlertRule, BrokerSpec, HookCounts, HookSpec, KeptMessage, NodeInfo, Notification, Plugin,
+    PluginModule, SourceRow,
 };
 
-use super::keys::kind_key;
+use super::keys::{PARTITION, kind_key};
 use super::names::parse_subspace_key;
 use super::rows::{bad_key, decode, delete_prefix, get, scan_prefix, set};
 use crate::engine::{Family, Read};
@@ -98,26 +98,20 @@ pub(crate) fn numbered_name(owner: &str, number: u64) -> String {
     name_in_rule(owner, format_args!("{number:016x}"))
 }
 
-fn key<T: NamedRow>(partition: Partition, namespace: &str, name: &str) -> Vec<u8> {
-    kind_key(partition, T::KIND, namespace, name.as_bytes())
+fn key<T: NamedRow>(namespace: &str, name: &str) -> Vec<u8> {
+    kind_key(T::KIND, namespace, name.as_bytes())
 }
 
-pub(crate) fn named_row<T: NamedRow>(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: &str,
-    name: &str,
-) -> StoreResult<Option<T>> {
-    get(read, SOURCES, &key::<T>(partition, namespace, name))
+pub(crate) fn named_row<T: NamedRow>(read: &dyn Read, namespace: &str, name: &str) -> StoreResult<Option<T>> {
+    get(read, SOURCES, &key::<T>(namespace, name))
 }
 
 /// Reads the rows of one namespace or of all, each with its namespace and its name.
 pub(crate) fn named_rows<T: NamedRow>(
     read: &dyn Read,
-    partition: Partition,
     namespace: Option<&str>,
 ) -> StoreResult<Vec<(String, String, T)>> {
-    let prefix = namespace.map_or(vec![partition.0, T::KIND], |namespace| key::<T>(partition, namespace, ""));
+    let prefix = namespace.map_or(vec![PARTITION, T::KIND], |namespace| key::<T>(namespace, ""));
     let rows = scan_prefix(read, SOURCES, &prefix, None).map(|row| {
         let (key, value) = row?;
         let (namespace, name) = parse_subspace_key(&key).ok_or_else(|| bad_key(SOURCES, &key))?;
@@ -126,47 +120,29 @@ pub(crate) fn named_rows<T: NamedRow>(
     rows.collect()
 }
 
-pub(crate) fn set_named_row<T: NamedRow>(
-    overlay: &mut Overlay,
-    partition: Partition,
-    namespace: &str,
-    name: &str,
-    row: Option<&T>,
-) {
-    set(overlay, SOURCES, key::<T>(partition, namespace, name), row);
+pub(crate) fn set_named_row<T: NamedRow>(overlay: &mut Overlay, namespace: &str, name: &str, row: Option<&T>) {
+    set(overlay, SOURCES, key::<T>(namespace, name), row);
 }
 
 /// Deletes the rows of a namespace whose names start with `prefix`.
-pub(crate) fn delete_named_rows<T: NamedRow>(
-    overlay: &mut Overlay,
-    partition: Partition,
-    namespace: &str,
-    prefix: &str,
-) {
-    delete_prefix(overlay, SOURCES, key::<T>(partition, namespace, prefix));
+pub(crate) fn delete_named_rows<T: NamedRow>(overlay: &mut Overlay, namespace: &str, prefix: &str) {
+    delete_prefix(overlay, SOURCES, key::<T>(namespace, prefix));
 }
 
 /// Reads the first `max` alerts of a rule that are firing.
-pub(crate) fn alerts(
-    read: &dyn Read,
-    partition: Partition,
-    namespace: &str,
-    rule: &str,
-    max: usize,
-) -> StoreResult<Vec<Alert>> {
-    let prefix = key::<Alert>(partition, namespace, &name_in_rule(rule, ""));
+pub(crate) fn alerts(read: &dyn Read, namespace: &str, rule: &str, max: usize) -> StoreResult<Vec<Alert>> {
+    let prefix = key::<Alert>(namespace, &name_in_rule(rule, ""));
     scan_prefix(read, SOURCES, &prefix, None).take(max).map(|row| decode(&row?.1)).collect()
 }
 
 /// Iterates over the messages that a source keeps, from the number `from` on.
 pub(crate) fn kept_messages<'r>(
     read: &'r dyn Read,
-    partition: Partition,
     namespace: &str,
     source: &str,
     from: u64,
 ) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'r> {
-    let key = |name: String| key::<KeptMessage>(partition, namespace, &name);
+    let key = |name: String| key::<KeptMessage>(namespace, &name);
     let after = from.checked_sub(1).map(|number| key(numbered_name(source, number)));
     scan_prefix(read, SOURCES, &key(name_in_rule(source, "")), after.as_deref()).map(|row| decode(&row?.1))
 }

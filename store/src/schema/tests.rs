@@ -1,6 +1,6 @@
 //! Keys sort like the values that they encode, and parse back to them.
 
-use campanile_model::{FairnessBucket, LogPosition, Origin, Partition, RunId, TaskId, Timer, Timestamp};
+use campanile_model::{FairnessBucket, LogPosition, Origin, RunId, TaskId, Timer, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
@@ -43,17 +43,17 @@ fn any_queue_position() -> impl Strategy<Value = QueuePosition> {
 
 #[test]
 fn an_audit_index_key_yields_its_row_and_bucket() {
-    let position = LogPosition::new(Partition(3), 7, 2);
-    let row = audit_key(Partition(3), Timestamp::from_millis(5), position);
+    let position = LogPosition::new(7, 2);
+    let row = audit_key(Timestamp::from_millis(5), position);
     let index_key = audit_index_key(77, &row);
-    assert!(index_key.starts_with(&audit_bucket_key(Partition(3), Subspace::AuditIndex, 77)));
+    assert!(index_key.starts_with(&audit_bucket_key(Subspace::AuditIndex, 77)));
     assert_eq!((audit_key_from_index(&index_key), parse_audit_bucket(&index_key)), (Some(row), Some(77)));
 }
 
 proptest! {
     #[test]
     fn queue_entry_keys_sort_by_position_and_round_trip(a in any_queue_position(), b in any_queue_position()) {
-        let queue = subspace_key(Partition::FIRST, Subspace::Queue, "default", "mail");
+        let queue = subspace_key(Subspace::Queue, "default", "mail");
         prop_assert_eq!(parse_subspace_key(&queue), Some(("default", "mail")));
         if a.rank.labels == b.rank.labels {
             prop_assert_eq!(queue_entry_key(&queue, a).cmp(&queue_entry_key(&queue, b)), a.cmp(&b));
@@ -65,7 +65,7 @@ proptest! {
 
     #[test]
     fn timer_keys_sort_like_timers_and_round_trip(a in any_timer(), b in any_timer()) {
-        prop_assert_eq!(timer_key(a).cmp(&timer_key(b)), a.partition().cmp(&b.partition()).then(a.cmp(&b)));
+        prop_assert_eq!(timer_key(a).cmp(&timer_key(b)), a.cmp(&b));
         prop_assert_eq!(parse_timer_key(&timer_key(a)), Some(a));
     }
 
@@ -78,7 +78,7 @@ proptest! {
 
     #[test]
     fn expiry_keys_sort_by_instant_and_round_trip(a in any_instant(), b in any_instant(), key in "[a-z]{0,4}") {
-        let named = namespaced_key(Partition::FIRST, "default", &key);
+        let named = namespaced_key("default", &key);
         prop_assert_eq!(parse_key_namespace(&named), Some("default"));
         let x = expiry_key(a, &named);
         let y = expiry_key(b, &named);

@@ -6,7 +6,7 @@
 
 use bincode::{Decode, Encode};
 use campanile_model::codec::Versioned;
-use campanile_model::{LogPosition, Millis, Partition, RunId, TaskId, Timer, Timestamp, Token};
+use campanile_model::{LogPosition, Millis, RunId, TaskId, Timer, Timestamp, Token};
 
 use super::keys::{decode_instant, instant_prefix};
 use super::rows::{bad_key, decode, get, put};
@@ -25,19 +25,10 @@ pub struct TimerKey {
 }
 
 impl TimerKey {
-    /// Returns the partition's last possible key before `instant`, so that a scan after it starts at that instant.
-    pub fn before(partition: Partition, instant: Timestamp) -> Self {
-        let last = LogPosition::new(partition, (1 << 40) - 1, LogPosition::POSITIONS_PER_ENTRY - 1);
+    /// Returns the last possible key before `instant`, so that a scan after it starts at that instant.
+    pub fn before(instant: Timestamp) -> Self {
+        let last = LogPosition::new((1 << 40) - 1, LogPosition::POSITIONS_PER_ENTRY - 1);
         Self { wake_at: instant.saturating_sub(Millis(1)), timer: Timer::Leases(last) }
-    }
-
-    pub fn partition(self) -> Partition {
-        let position = match self.timer {
-            Timer::Task(task) | Timer::Expire(task) => task.place(),
-            Timer::Retry(run) => run.place(),
-            Timer::Leases(position) => position,
-        };
-        position.partition()
     }
 }
 
@@ -50,7 +41,7 @@ pub fn timer_key(key: TimerKey) -> Vec<u8> {
         Timer::Leases(position) => (3, position.0),
     };
     let mut bytes = Vec::with_capacity(18);
-    bytes.extend_from_slice(&instant_prefix(key.partition(), key.wake_at));
+    bytes.extend_from_slice(&instant_prefix(key.wake_at));
     bytes.push(kind);
     bytes.extend_from_slice(&id.to_be_bytes());
     bytes

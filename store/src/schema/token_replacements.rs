@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the token's name | `Replacement` |
 
-use campanile_model::{Partition, Replacement};
+use campanile_model::Replacement;
 
 use super::keys::with_partition;
 use super::rows::{get, put};
@@ -14,10 +14,10 @@ use crate::overlay::Overlay;
 
 pub const TOKEN_REPLACEMENTS: Family = Family::lazy("token_replacements");
 
-pub(crate) fn token_replacement(read: &dyn Read, partition: Partition, name: &str) -> StoreResult<Option<Replacement>> {
-    get(read, TOKEN_REPLACEMENTS, &with_partition(partition, name.as_bytes()))
+pub(crate) fn token_replacement(read: &dyn Read, name: &str) -> StoreResult<Option<Replacement>> {
+    get(read, TOKEN_REPLACEMENTS, &with_partition(name.as_bytes()))
 }
 
-pub(crate) fn put_token_replacement(overlay: &mut Overlay, partition: Partition, name: &str, row: &Replacement) {
-    put(overlay, TOKEN_REPLACEMENTS, with_partition(partition, name.as_bytes()), row);
+pub(crate) fn put_token_replacement(overlay: &mut Overlay, name: &str, row: &Replacement) {
+    put(overlay, TOKEN_REPLACEMENTS, with_partition(name.as_bytes()), row);
 }

@@ -5,7 +5,7 @@
 //! | 6, namespace, 0, key | `WaitQueue` |
 //! | 7, namespace, 0, key, 0, priority, `RunId` | empty |
 
-use campanile_model::{Partition, RunId, WaitQueue};
+use campanile_model::{RunId, WaitQueue};
 
 use super::names::{NAMES, Subspace, subspace_key, with_subspace};
 use super::rows::{get, put};
@@ -16,23 +16,18 @@ use crate::overlay::Overlay;
 
 /// Returns the key of the wait queue for a `rate_limit` key. It cannot collide with that of a `concurrency` key,
 /// because limit keys contain no control characters.
-pub fn rate_wait_queue_key(partition: Partition, namespace: &str, key: &str) -> Vec<u8> {
-    subspace_key(partition, Subspace::WaitQueue, namespace, &format!("\u{1}{key}"))
+pub fn rate_wait_queue_key(namespace: &str, key: &str) -> Vec<u8> {
+    subspace_key(Subspace::WaitQueue, namespace, &format!("\u{1}{key}"))
 }
 
 /// Returns the key of the wait queue for a `breaker` key.
-pub fn breaker_wait_queue_key(partition: Partition, namespace: &str, key: &str) -> Vec<u8> {
-    subspace_key(partition, Subspace::WaitQueue, namespace, &format!("\u{5}{key}"))
+pub fn breaker_wait_queue_key(namespace: &str, key: &str) -> Vec<u8> {
+    subspace_key(Subspace::WaitQueue, namespace, &format!("\u{5}{key}"))
 }
 
 /// Returns the key of the wait queue for runs that have both this `concurrency` key and this `rate_limit` key.
-pub fn combined_wait_queue_key(
-    partition: Partition,
-    namespace: &str,
-    concurrency_key: &str,
-    rate_key: &str,
-) -> Vec<u8> {
-    subspace_key(partition, Subspace::WaitQueue, namespace, &format!("\u{2}{concurrency_key}\u{1}{rate_key}"))
+pub fn combined_wait_queue_key(namespace: &str, concurrency_key: &str, rate_key: &str) -> Vec<u8> {
+    subspace_key(Subspace::WaitQueue, namespace, &format!("\u{2}{concurrency_key}\u{1}{rate_key}"))
 }
 
 /// Length of the priority and run id at the end of a wait queue entry's key.

@@ -39,7 +39,7 @@ impl Versioned for Manifest {
 }
 
 impl Manifest {
-    pub(super) fn new(partition: Partition, index: u64, applied_meta: Vec<u8>, files: Vec<ManifestFile>) -> Manifest {
+    pub(super) fn new(index: u64, applied_meta: Vec<u8>, files: Vec<ManifestFile>) -> Manifest {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&applied_meta);
         for file in &files {
@@ -47,7 +47,13 @@ impl Manifest {
             hasher.update(&file.bytes.to_be_bytes());
             hasher.update(&file.crc32.to_be_bytes());
         }
-        Manifest { id: format!("{index}-{:08x}", hasher.finalize()), partition, index, applied_meta, files }
+        Manifest {
+            id: format!("{index}-{:08x}", hasher.finalize()),
+            partition: Partition::FIRST,
+            index,
+            applied_meta,
+            files,
+        }
     }
 
     pub fn total_bytes(&self) -> u64 {

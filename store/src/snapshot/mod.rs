@@ -22,8 +22,6 @@ mod receive;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use campanile_model::Partition;
-
 use self::directory::Directory;
 use self::manifest::checksum_files;
 pub use self::manifest::{Manifest, ManifestFile};
@@ -127,13 +125,12 @@ impl Snapshots {
     pub fn take(
         &self,
         engine: &dyn Engine,
-        partition: Partition,
         position: impl FnOnce(&dyn Read) -> StoreResult<(u64, Vec<u8>)>,
     ) -> StoreResult<Arc<Snapshot>> {
         let (_, directory) = self.new_directory(SNAPSHOT_DIR);
         let (index, applied_meta) = position(&*engine.checkpoint(directory.name())?)?;
         let files = checksum_files(&*self.disk, directory.name())?;
-        let manifest = Manifest::new(partition, index, applied_meta, files);
+        let manifest = Manifest::new(index, applied_meta, files);
         let snapshot = Arc::new(Snapshot { manifest, disk: self.disk.clone(), directory });
         // Declared before the guard, so that the old snapshot's files are removed after the lock is released.
         let mut _replaced = None;

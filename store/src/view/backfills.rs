@@ -21,6 +21,6 @@ impl View {
 
     /// Reads the timers of all backfills in progress.
     pub fn backfill_timers(&self) -> StoreResult<Vec<BackfillTimer>> {
-        schema::backfill_timers(self.read(), self.partition(), None)
+        schema::backfill_timers(self.read(), None)
     }
 }

@@ -18,7 +18,7 @@ impl View {
             return Ok(None);
         }
         let floor = self.first_pending(namespace, queue)?;
-        let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let queue = schema::queue_key(namespace, queue);
         let start = schema::with_subspace(&queue, Subspace::QueueEntry, 1);
         // A byte of 0 or 1 ends the queue's name.
         let mut end = [&start[..], &[2]].concat();
@@ -44,14 +44,14 @@ impl View {
         if !self.has_sets()? {
             return Ok(floor);
         }
-        let set = schema::RunSet { kind: schema::RunKind::Pending, namespace, queue }.prefix(self.partition());
+        let set = schema::RunSet { kind: schema::RunKind::Pending, namespace, queue }.prefix();
         let first = schema::set_members(self.read(), &set, floor..self.next_run_id(), false).next();
         Ok(first.transpose()?.unwrap_or(floor))
     }
 
     /// Counts the dead letters of a queue, up to `max`.
     pub fn count_dead_letters(&self, namespace: &str, queue: &str, max: usize) -> StoreResult<usize> {
-        let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let queue = schema::queue_key(namespace, queue);
         let mut rows = schema::scan_names(self.read(), &schema::dead_letter_prefix(&queue)).take(max);
         Ok(rows.try_fold(0, |count, row| row.map(|_| count + 1))?)
     }

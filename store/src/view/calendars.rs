@@ -8,21 +8,17 @@ use crate::error::StoreResult;
 use crate::schema::{self, CalendarKey, PendingRearm};
 
 impl View {
-    fn calendar_key<'k>(&self, namespace: &'k str, name: &'k str) -> CalendarKey<'k> {
-        CalendarKey { partition: self.partition(), namespace, name }
-    }
-
     pub fn calendar(&self, namespace: &str, name: &str) -> StoreResult<Option<CalendarRow>> {
-        schema::calendar(self.read(), self.calendar_key(namespace, name))
+        schema::calendar(self.read(), CalendarKey { namespace, name })
     }
 
     /// Returns the last change to a namespace's calendars.
     pub fn calendar_change(&self, namespace: &str) -> StoreResult<CalendarChange> {
-        Ok(schema::calendar_change(self.read(), self.partition(), namespace)?.unwrap_or_default())
+        Ok(schema::calendar_change(self.read(), namespace)?.unwrap_or_default())
     }
 
     pub fn count_calendars(&self, namespace: &str) -> StoreResult<u64> {
-        schema::calendars_after(self.read(), self.calendar_key(namespace, "")).map(|row| row.map(|_| 1)).sum()
+        schema::calendars_after(self.read(), CalendarKey { namespace, name: "" }).map(|row| row.map(|_| 1)).sum()
     }
 
     /// Lists a namespace's calendars by name. The page ends early if they are large.
@@ -35,7 +31,7 @@ impl View {
         let after = String::from_utf8_lossy(after.unwrap_or_default());
         let mut page = Page { items: Vec::new(), next: None };
         let mut bytes = 0;
-        for row in schema::calendars_after(self.read(), self.calendar_key(namespace, &after)) {
+        for row in schema::calendars_after(self.read(), CalendarKey { namespace, name: &after }) {
             if page.items.len() == max || bytes >= limits::PAGE_BYTES {
                 page.next = page.items.last().map(|(name, _): &(String, _)| name.clone().into_bytes());
                 break;
@@ -49,11 +45,11 @@ impl View {
 
     /// Reads at most `max` of the tasks after `after` whose current versions use a calendar.
     pub fn calendar_users(&self, namespace: &str, name: &str, after: TaskId, max: usize) -> StoreResult<Vec<TaskId>> {
-        schema::calendar_users(self.read(), self.calendar_key(namespace, name), after, max)
+        schema::calendar_users(self.read(), CalendarKey { namespace, name }, after, max)
     }
 
     /// Lists the changed calendars that have tasks left to re-arm.
     pub fn pending_rearms(&self) -> StoreResult<Vec<PendingRearm>> {
-        schema::pending_rearms(self.read(), self.partition())
+        schema::pending_rearms(self.read())
     }
 }

@@ -20,7 +20,7 @@ impl View {
             return Ok((Vec::new(), None));
         };
         let ids = RunId(after.0.saturating_add(1))..RunId(u64::MAX);
-        let ids = schema::labelled_runs(self.read(), self.partition(), namespace, key, value, ids, false);
+        let ids = schema::labelled_runs(self.read(), namespace, key, value, ids, false);
         let ids = ids.take(limits::PAGE_ITEMS).collect::<StoreResult<Vec<_>>>()?;
         let mut runs = Vec::new();
         for run in lookups::runs_or_delayed(self.read(), &ids)? {

@@ -13,12 +13,8 @@ use crate::error::StoreResult;
 use crate::schema::{self, Candidates, InboxKey, Matches, NamedRow};
 
 impl View {
-    fn inbox_key<'k>(&self, namespace: &'k str) -> InboxKey<'k> {
-        InboxKey { partition: self.partition(), namespace }
-    }
-
     pub fn inbox(&self, namespace: &str) -> StoreResult<Inbox> {
-        schema::inbox(self.read(), self.inbox_key(namespace))
+        schema::inbox(self.read(), InboxKey { namespace })
     }
 
     /// Iterates over a namespace's stored events with these numbers.
@@ -28,7 +24,7 @@ impl View {
         numbers: Range<u64>,
         newest_first: bool,
     ) -> impl Iterator<Item = StoreResult<(u64, StoredEvent)>> + use<'v> {
-        schema::events(self.read(), self.inbox_key(namespace), numbers, newest_first)
+        schema::events(self.read(), InboxKey { namespace }, numbers, newest_first)
     }
 
     /// Reads the first `max` candidates of a type after `after`.
@@ -39,18 +35,18 @@ impl View {
         after: Option<Candidate>,
         max: usize,
     ) -> StoreResult<Candidates> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         schema::candidates(self.read(), key, &schema::type_index(self.read(), key, kind)?, after, max)
     }
 
     /// Returns whether a step or a delayed match of the namespace waits for an event.
     pub fn has_event_waiters(&self, namespace: &str) -> StoreResult<bool> {
-        schema::has_waiters(self.read(), self.inbox_key(namespace))
+        schema::has_waiters(self.read(), InboxKey { namespace })
     }
 
     /// Reads the first delayed match that is not before `from`.
     pub fn next_delayed_match(&self, namespace: &str, from: MatchId) -> StoreResult<Option<(MatchId, DelayedMatch)>> {
-        Matches(self.inbox_key(namespace), MatchState::Delayed).next(self.read(), from)
+        Matches(InboxKey { namespace }, MatchState::Delayed).next(self.read(), from)
     }
 
     /// Iterates over a namespace's matches in one state, from `from` on. Only those of `task` are decoded.
@@ -70,7 +66,7 @@ impl View {
             }),
             _ => schema::decode(value),
         };
-        Matches(self.inbox_key(namespace), state).scan(self.read(), from).map(move |row| {
+        Matches(InboxKey { namespace }, state).scan(self.read(), from).map(move |row| {
             let (id, value) = row?;
             Ok((id, (id.task == task).then(|| decode(&value)).transpose()?))
         })
@@ -83,17 +79,17 @@ impl View {
         source: &str,
         from: u64,
     ) -> impl Iterator<Item = StoreResult<KeptMessage>> + use<'v> {
-        schema::kept_messages(self.read(), self.partition(), namespace, source, from)
+        schema::kept_messages(self.read(), namespace, source, from)
     }
 
     /// Reads a hook or a source, or a broker from the empty namespace.
     pub fn named<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
-        schema::named_row(self.read(), self.partition(), namespace, name)
+        schema::named_row(self.read(), namespace, name)
     }
 
     /// Reads the first `max` alerts of a rule that are firing.
     pub fn alerts(&self, namespace: &str, rule: &str, max: usize) -> StoreResult<Vec<Alert>> {
-        schema::alerts(self.read(), self.partition(), namespace, rule, max)
+        schema::alerts(self.read(), namespace, rule, max)
     }
 
     pub fn alert(&self, namespace: &str, rule: &str, subject: &AlertSubject) -> StoreResult<Option<Alert>> {
@@ -110,6 +106,6 @@ impl View {
 
     /// Lists the hooks, sources or brokers of one namespace or of all, each with its namespace and its name.
     pub fn all_named<T: NamedRow>(&self, namespace: Option<&str>) -> StoreResult<Vec<(String, String, T)>> {
-        schema::named_rows(self.read(), self.partition(), namespace)
+        schema::named_rows(self.read(), namespace)
     }
 }

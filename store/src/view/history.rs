@@ -154,7 +154,7 @@ impl View {
         if parent.shards().is_none() || parent.attempt == 0 {
             return Ok(paging.page);
         }
-        let first_key = schema::task_key(TaskId::at(LogPosition::new(self.partition(), parent.token.index(), 0)));
+        let first_key = schema::task_key(TaskId::at(LogPosition::new(parent.token.index(), 0)));
         let lower = match after {
             Some(after) if after >= first_key.as_slice() => Bound::Excluded(after),
             _ => Bound::Included(first_key.as_slice()),

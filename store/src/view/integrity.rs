@@ -138,7 +138,7 @@ impl View {
             versions: versions.collect::<StoreResult<_>>()?,
             live: runs(schema::LIVE)?,
             finished: runs(schema::RUNS)?,
-            delayed: schema::delayed_jobs(self.read(), self.partition(), RunId(0), RunId(u64::MAX), false)
+            delayed: schema::delayed_jobs(self.read(), RunId(0), RunId(u64::MAX), false)
                 .map(|job| job.map(|job| (job.id, job)))
                 .collect::<StoreResult<_>>()?,
             ledger: BTreeMap::new(),
@@ -372,7 +372,7 @@ impl View {
         violations.require(counted.values().all(|counts| *counts == Counts::default()), || {
             format!("rows belong to namespaces that do not exist: {counted:?}")
         });
-        let globals = self.read().get(schema::META, &schema::meta_key(self.partition(), schema::GLOBALS))?;
+        let globals = self.read().get(schema::META, &schema::meta_key(schema::GLOBALS))?;
         let version = globals.and_then(|row| row.first().copied());
         let expected = codec::version_at::<Globals>(self.level());
         violations.require(version.is_none_or(|version| version == expected), || {
@@ -383,7 +383,7 @@ impl View {
 
     /// Checks the audit's index, its total and per-bucket counts, and the token count.
     fn check_audit(&self, violations: &mut Violations) -> StoreResult<()> {
-        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
+        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(kind));
         let index: BTreeSet<Vec<u8>> = scan(Subspace::AuditIndex).map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         let mut rows = 0;
         let mut indexed = 0;
@@ -401,9 +401,9 @@ impl View {
         violations.require(index.len() == indexed, || {
             format!("the audit index has {} entries, but only {indexed} of them have a row", index.len())
         });
-        let counts = schema::audit_counts(self.read(), self.partition())?;
+        let counts = schema::audit_counts(self.read())?;
         violations.require(counts == expected, || format!("audit bucket counts are {counts:?}, expected {expected:?}"));
-        let AccessCounts { rows: counted, tokens } = schema::access_counts(self.read(), self.partition())?;
+        let AccessCounts { rows: counted, tokens } = schema::access_counts(self.read())?;
         let actual = scan(Subspace::Token).count() as u64;
         violations.require(tokens == actual, || format!("the token count is {tokens}, but there are {actual} tokens"));
         violations.require(counted == rows, || format!("the audit row count is {counted}, but there are {rows} rows"));
@@ -413,7 +413,7 @@ impl View {
     /// Checks that every shard belongs to a node that is up. Shards may be unowned only while no node is up.
     fn check_nodes(&self, violations: &mut Violations) -> StoreResult<()> {
         let nodes = self.nodes()?;
-        let next = Token::at(LogPosition::new(self.partition(), self.index() + 1, 0));
+        let next = Token::at(LogPosition::new(self.index() + 1, 0));
         for node in &nodes {
             violations.require(node.fence < next, || {
                 format!("node {} has fence {}, which is beyond the last entry", node.id, node.fence)

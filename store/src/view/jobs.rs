@@ -21,7 +21,7 @@ impl View {
 
     /// Reads at most `max` timers of delayed jobs from `from` on, soonest first.
     pub fn delay_timers(&self, from: Timestamp, max: usize) -> StoreResult<Vec<DelayTimer>> {
-        schema::delay_timers(self.read(), self.partition(), from).take(max).collect()
+        schema::delay_timers(self.read(), from).take(max).collect()
     }
 
     /// Reads at most `max` of a task's delayed jobs after a due time and id, soonest first.
@@ -62,7 +62,7 @@ impl View {
     }
 
     pub fn job_counts(&self, namespace: &str) -> StoreResult<JobCounts> {
-        schema::job_counts(self.read(), self.partition(), namespace)
+        schema::job_counts(self.read(), namespace)
     }
 
     /// Returns whether a finished run failed or was cancelled, and nobody has retried or purged it since.

@@ -190,10 +190,10 @@ impl View {
     /// Lists named tasks by name, then unnamed tasks by id.
     pub fn list_tasks(&self, query: &TaskQuery) -> StoreResult<Page<TaskState>> {
         let mut builder = PageBuilder::new(query.max);
-        let mut prefixes = vec![schema::namespaced_key(self.partition(), &query.namespace, &query.name_prefix)];
+        let mut prefixes = vec![schema::namespaced_key(&query.namespace, &query.name_prefix)];
         // An unnamed task is displayed as its id, which starts with `t`.
         if query.name_prefix.is_empty() || query.name_prefix.starts_with('t') {
-            prefixes.push(schema::unnamed_task_prefix(self.partition(), &query.namespace));
+            prefixes.push(schema::unnamed_task_prefix(&query.namespace));
         }
         let name_start = prefixes[0].len() - query.name_prefix.len();
         let mut passed_over = 0;
@@ -273,7 +273,7 @@ impl View {
     /// Lists a namespace's workers by name.
     pub fn list_workers(&self, query: &WorkerQuery) -> StoreResult<Page<(String, WorkerState)>> {
         let mut builder = PageBuilder::new(query.max);
-        let prefix = schema::subspace_key(self.partition(), Subspace::Worker, &query.namespace, "");
+        let prefix = schema::worker_key(&query.namespace, "");
         let end = schema::prefix_end(&prefix);
         let lower = match query.after.as_deref() {
             Some(after) if after >= prefix.as_slice() => Bound::Excluded(after),
@@ -296,10 +296,9 @@ impl View {
     /// Lists audit rows, newest first.
     pub fn list_audit(&self, query: &AuditQuery) -> StoreResult<Page<(Timestamp, AuditRow)>> {
         let mut builder = PageBuilder::new(query.max);
-        let from = schema::audit_prefix(self.partition(), query.from.unwrap_or(Timestamp::MIN));
-        let audit_end =
-            schema::prefix_end(&schema::subspace_prefix(self.partition(), Subspace::Audit)).unwrap_or_default();
-        let until = query.until.map_or(audit_end, |until| schema::audit_prefix(self.partition(), until));
+        let from = schema::audit_prefix(query.from.unwrap_or(Timestamp::MIN));
+        let audit_end = schema::prefix_end(&schema::subspace_prefix(Subspace::Audit)).unwrap_or_default();
+        let until = query.until.map_or(audit_end, schema::audit_prefix);
         let until = query.after.clone().map_or(until.clone(), |after| after.min(until));
         if until <= from {
             return Ok(builder.page);
@@ -317,28 +316,26 @@ impl View {
 
     /// Returns whether the audit has rows older than `before`, or more than `max_rows` rows.
     pub fn has_old_audit(&self, before: Timestamp, max_rows: u64) -> StoreResult<bool> {
-        if schema::access_counts(self.read(), self.partition())?.rows > max_rows {
+        if schema::access_counts(self.read())?.rows > max_rows {
             return Ok(true);
         }
-        let first = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Audit))
-            .next()
-            .transpose()?;
+        let first = schema::scan_names(self.read(), &schema::subspace_prefix(Subspace::Audit)).next().transpose()?;
         Ok(first.and_then(|(key, _)| schema::parse_audit_time(&key)).is_some_and(|at| at < before))
     }
 
     /// Lists all tokens by name. [`limits::TOKENS`] bounds their number.
     pub fn tokens(&self) -> StoreResult<Vec<(String, AccessToken)>> {
-        self.named_rows(&schema::subspace_prefix(self.partition(), Subspace::Token))
+        self.named_rows(&schema::subspace_prefix(Subspace::Token))
     }
 
     /// Lists the user-defined roles by name. [`limits::ROLES`] bounds their number.
     pub fn roles(&self) -> StoreResult<Vec<(String, Role)>> {
-        self.named_rows(&schema::subspace_prefix(self.partition(), Subspace::Role))
+        self.named_rows(&schema::subspace_prefix(Subspace::Role))
     }
 
     /// Lists a namespace's secrets by name. [`limits::SECRETS`] bounds their number.
     pub fn secrets(&self, namespace: &str) -> StoreResult<Vec<(String, Secret)>> {
-        self.named_rows(&schema::subspace_key(self.partition(), Subspace::Secret, namespace, ""))
+        self.named_rows(&schema::subspace_key(Subspace::Secret, namespace, ""))
     }
 
     fn named_rows<T: Versioned>(&self, prefix: &[u8]) -> StoreResult<Vec<(String, T)>> {
@@ -354,7 +351,7 @@ impl View {
     /// Lists a queue's dead letters, oldest first: runs that failed permanently and can be replayed. The query may
     /// limit them to one task.
     pub fn dead_letters(&self, query: &DeadLetterQuery) -> StoreResult<Page<Run>> {
-        let queue = schema::subspace_key(self.partition(), Subspace::Queue, &query.namespace, &query.queue);
+        let queue = schema::queue_key(&query.namespace, &query.queue);
         if let Some(task) = query.task {
             return self.dead_letters_of(task, &queue, query);
         }
@@ -408,7 +405,7 @@ impl View {
 
     /// Returns whether a run is one of a queue's dead letters.
     pub fn is_dead_letter(&self, namespace: &str, queue: &str, run: RunId) -> StoreResult<bool> {
-        let queue = schema::subspace_key(self.partition(), Subspace::Queue, namespace, queue);
+        let queue = schema::queue_key(namespace, queue);
         let has_row = self.read().get(schema::NAMES, &schema::dead_letter_key(&queue, run))?.is_some();
         Ok(has_row && !self.is_discarded(&self.required_run(run)?)?)
     }

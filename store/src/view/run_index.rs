@@ -148,15 +148,7 @@ impl View {
         ids: Range<RunId>,
         newest_first: bool,
     ) -> Runs<'_> {
-        let ids = schema::labelled_runs(
-            self.read(),
-            self.partition(),
-            &filter.namespace,
-            &label.0,
-            &label.1,
-            ids,
-            newest_first,
-        );
+        let ids = schema::labelled_runs(self.read(), &filter.namespace, &label.0, &label.1, ids, newest_first);
         Box::new(in_batches(ids, |ids| lookups::runs_or_delayed(self.read(), &ids)))
     }
 
@@ -172,8 +164,7 @@ impl View {
         let only_delayed = filter.delayed == Some(true);
         let finished =
             RunState::FINISHED.into_iter().filter(|state| selects(filter, *state) && !only_delayed).map(|state| {
-                let rows =
-                    schema::indexed_runs(self.read(), self.partition(), &filter.namespace, state, since, cursor.before);
+                let rows = schema::indexed_runs(self.read(), &filter.namespace, state, since, cursor.before);
                 Box::new(rows.map(|row| row.map(|(position, task)| Candidate { position, task, live: None })))
                     as Candidates<'_>
             });
@@ -212,7 +203,7 @@ impl View {
     /// Reads how many runs of a namespace ended in each minute from `since` on, oldest first. Minutes in which none
     /// ended are absent, and so are most of those that are more than a day old.
     pub fn run_counts(&self, namespace: &str, since: Timestamp) -> StoreResult<Vec<MinuteCounts>> {
-        let mut minutes = schema::all_minute_counts(self.read(), self.partition(), namespace)?;
+        let mut minutes = schema::all_minute_counts(self.read(), namespace)?;
         minutes.retain(|counts| counts.minute >= since.minute());
         minutes.sort_unstable_by_key(|counts| counts.minute);
         Ok(minutes)
@@ -220,7 +211,7 @@ impl View {
 
     /// Returns whether runs that finished before level 16 have yet to be indexed.
     pub fn has_runs_to_index(&self) -> StoreResult<bool> {
-        Ok(schema::index_cursor(self.read(), self.partition())?.is_some())
+        Ok(schema::index_cursor(self.read())?.is_some())
     }
 }
 

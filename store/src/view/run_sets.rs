@@ -104,12 +104,12 @@ impl View {
 
     /// Returns an id above those of all runs in this state.
     pub(super) fn next_run_id(&self) -> RunId {
-        RunId::at(LogPosition::new(self.partition(), self.index() + 1, 0))
+        RunId::at(LogPosition::new(self.index() + 1, 0))
     }
 
     /// Returns whether the runs from before level 19 have yet to be added to their sets.
     pub fn has_sets_to_fill(&self) -> StoreResult<bool> {
-        Ok(schema::run_sets_cursor(self.read(), self.partition())?.is_some())
+        Ok(schema::run_sets_cursor(self.read())?.is_some())
     }
 
     pub(super) fn has_sets(&self) -> StoreResult<bool> {
@@ -118,20 +118,18 @@ impl View {
 
     fn id_sources(&self, scope: RunScope<'_>, ids: Range<RunId>, newest_first: bool) -> StoreResult<Vec<Ids<'_>>> {
         let read = self.read();
-        let partition = self.partition();
         if !self.has_sets()? {
-            let scan =
-                |family| Box::new(lookups::run_ids(read, partition, family, ids.clone(), newest_first)) as Ids<'_>;
+            let scan = |family| Box::new(lookups::run_ids(read, family, ids.clone(), newest_first)) as Ids<'_>;
             return Ok(scope.families().into_iter().map(scan).collect());
         }
         let mut prefixes = Vec::new();
         for &kind in scope.kinds {
             let queues = if kind.has_queue() { scope.queues } else { Queues::One("") };
             if let (Some(namespace), Queues::One(queue)) = (scope.namespace, queues) {
-                prefixes.push(RunSet { kind, namespace, queue }.prefix(partition));
+                prefixes.push(RunSet { kind, namespace, queue }.prefix());
                 continue;
             }
-            for (prefix, queue) in schema::set_prefixes(read, partition, kind, scope.namespace)? {
+            for (prefix, queue) in schema::set_prefixes(read, kind, scope.namespace)? {
                 let is_selected = match queues {
                     Queues::All => true,
                     Queues::One(name) => name == queue,
@@ -169,7 +167,7 @@ impl View {
         let mut high = end.min(self.next_run_id());
         while low < high {
             let middle = RunId(low.0.midpoint(high.0));
-            let first = lookups::run_ids(self.read(), self.partition(), schema::LIVE, middle..high, false).next();
+            let first = lookups::run_ids(self.read(), schema::LIVE, middle..high, false).next();
             match first.transpose()?.map(|id| self.required_run(id)).transpose()? {
                 // A repair of the clock keeps the time at which a delayed job was submitted, so that time proves nothing.
                 Some(run) if run.created_at() < until || run.details.submitted_at.is_some() => {
@@ -191,7 +189,7 @@ impl View {
 
     /// Returns whether any run waits for a `concurrency` or a `rate_limit`.
     pub fn has_runs_behind_limits(&self) -> StoreResult<bool> {
-        let prefix = schema::subspace_prefix(self.partition(), schema::Subspace::WaitQueueEntry);
+        let prefix = schema::subspace_prefix(schema::Subspace::WaitQueueEntry);
         Ok(schema::scan_names(self.read(), &prefix).next().transpose()?.is_some())
     }
 }

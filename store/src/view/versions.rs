@@ -23,7 +23,7 @@ impl View {
     }
 
     pub fn outages(&self) -> StoreResult<Outages> {
-        schema::outages(self.read(), self.partition())
+        schema::outages(self.read())
     }
 
     /// Returns how a task's latest runs ended. They are read from the ledger for a one-shot, and for a task that has had

@@ -19,7 +19,7 @@ impl View {
 
     /// Returns the first task from `from` on that has a run with work in doubt or an owed undo, and the oldest such run.
     pub fn next_unsettled(&self, namespace: &str, from: TaskId) -> StoreResult<Option<(TaskId, RunId)>> {
-        schema::next_unsettled(self.read(), self.partition(), namespace, from)
+        schema::next_unsettled(self.read(), namespace, from)
     }
 
     pub fn graph_header(&self, task: TaskId, version: u32) -> StoreResult<GraphHeader> {
@@ -154,12 +154,12 @@ impl View {
     /// Iterates over a namespace's steps that wait for a signal, oldest run first. `after` is empty, or from
     /// [`crate::approval_position`].
     pub fn approvals(&self, namespace: &str, after: &[u8]) -> impl Iterator<Item = StoreResult<(RunId, u32)>> {
-        schema::approvals(self.read(), self.partition(), namespace, after)
+        schema::approvals(self.read(), namespace, after)
     }
 
     /// Returns whether [`Self::approvals`] may still lack steps that began to wait below level 17.
     pub fn has_approvals_to_index(&self) -> StoreResult<bool> {
-        Ok(schema::approvals_cursor(self.read(), self.partition())?.is_some())
+        Ok(schema::approvals_cursor(self.read())?.is_some())
     }
 
     /// Returns the time of a workflow run's own timer.

@@ -5,7 +5,6 @@ mod power_cut;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use campanile_model::Partition;
 use campanile_store::engine::{Batch, Disk, Engine, Family, MemDisk, Read};
 use campanile_store::snapshot::{Generation, Manifest, ReceivedSnapshot, Snapshot, Snapshots};
 use campanile_store::{StoreError, StoreResult};
@@ -30,7 +29,7 @@ fn values(reader: &(impl Read + ?Sized)) -> Vec<String> {
 }
 
 fn take(snapshots: &Snapshots, engine: &Arc<dyn Engine>, index: u64) -> StoreResult<Arc<Snapshot>> {
-    snapshots.take(&**engine, Partition::FIRST, |_| Ok((index, format!("mark {index}").into_bytes())))
+    snapshots.take(&**engine, |_| Ok((index, format!("mark {index}").into_bytes())))
 }
 
 /// Transfers a snapshot in small chunks.
@@ -131,7 +130,7 @@ fn only_the_latest_snapshot_and_those_in_use_are_kept(disk: Arc<dyn Disk>, _: Ar
 
 fn a_later_snapshot_is_not_replaced_by_an_earlier_one(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
-    let slow = snapshots.take(&**generation.engine(), Partition::FIRST, |_| {
+    let slow = snapshots.take(&**generation.engine(), |_| {
         take(&snapshots, generation.engine(), 2)?;
         Ok((1, Vec::new()))
     });
@@ -143,7 +142,7 @@ fn a_later_snapshot_is_not_replaced_by_an_earlier_one(disk: Arc<dyn Disk>, _: Ar
 fn an_unreadable_checkpoint_is_removed(disk: Arc<dyn Disk>, _: Arc<dyn Disk>) {
     let (snapshots, generation) = open(&disk);
     write(generation.engine(), 1, "a");
-    let failed = snapshots.take(&**generation.engine(), Partition::FIRST, |copy| {
+    let failed = snapshots.take(&**generation.engine(), |copy| {
         assert_eq!(values(copy), ["a"]);
         assert_eq!(disk.list_dirs("snapshots")?.len(), 1);
         Err(StoreError::Corrupt("no position".into()))

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use campanile_model::Partition;
 use campanile_raft::{Damage, StartError, damage};
 
 use crate::Result;
@@ -28,7 +27,7 @@ pub fn check(data: &Path, scratch: &Path) -> Result<Verdict> {
     if campanile_raft::restore::is_format_1(&*disk).unwrap_or(false) {
         return Err("the first release wrote this directory; `campanile restore` checks and converts it".into());
     }
-    match damage::check(&disk, Partition::FIRST) {
+    match damage::check(&disk) {
         Ok(()) => Ok(Verdict::Sound),
         Err(error @ (StartError::Damaged(Damage::State(_)) | StartError::StateLost { .. })) => {
             Ok(Verdict::Repairable(describe(error)))

@@ -22,8 +22,7 @@ impl fmt::Display for NodeId {
 
 /// A Raft group with its own log, scheduler and tables.
 ///
-/// The number of partitions is fixed when the cluster is formed, and is currently always one. All of a task's data is
-/// in the task's partition, whose number is part of every id.
+/// A cluster has one. Ids, keys and peer messages contain its number, so a second would need no new format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Partition(pub u8);
@@ -49,14 +48,10 @@ impl LogPosition {
     /// Masks out the partition.
     const LOCAL_MASK: u64 = (1 << 56) - 1;
 
-    pub fn new(partition: Partition, index: u64, position: u32) -> Self {
+    pub fn new(index: u64, position: u32) -> Self {
         assert!(position < Self::POSITIONS_PER_ENTRY, "log entry {index} allocates more than 65536 ids");
         assert!(index < 1 << 40, "log index {index} does not fit an id");
-        Self(u64::from(partition.0) << 56 | index << 16 | u64::from(position))
-    }
-
-    pub fn partition(self) -> Partition {
-        Partition((self.0 >> 56) as u8)
+        Self(index << 16 | u64::from(position))
     }
 
     pub fn index(self) -> u64 {
@@ -294,18 +289,17 @@ mod tests {
 
     #[test]
     fn positions_sort_in_log_order() {
-        let at = |index, position| LogPosition::new(Partition(3), index, position);
+        let at = |index, position| LogPosition(3 << 56 | LogPosition::new(index, position).0);
         assert!(at(7, 65_535) < at(8, 0));
         let last = at((1 << 40) - 1, 9);
-        assert_eq!((last.partition(), last.index(), last.position()), (Partition(3), (1 << 40) - 1, 9));
-        assert_eq!(Token::at(at(7, 9)), Token::at(LogPosition::new(Partition::FIRST, 7, 9)));
+        assert_eq!((last.index(), last.position()), ((1 << 40) - 1, 9));
+        assert_eq!(Token::at(at(7, 9)), Token::at(LogPosition::new(7, 9)));
     }
 
     #[test]
     fn sequential_tasks_spread_over_all_shards() {
-        let used: std::collections::BTreeSet<_> = (0..4096)
-            .map(|n| ShardId::of(TaskId::at(LogPosition::new(Partition::FIRST, n / 64, (n % 64) as u32))))
-            .collect();
+        let used: std::collections::BTreeSet<_> =
+            (0..4096).map(|n| ShardId::of(TaskId::at(LogPosition::new(n / 64, (n % 64) as u32)))).collect();
         assert!(used.len() > 240, "only {} of 256 shards used", used.len());
     }
 }

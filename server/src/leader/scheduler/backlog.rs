@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use campanile_model::{AttemptItem, Command, FireItem, Millis, Partition, TaskId, Timer, Timestamp, limits};
+use campanile_model::{AttemptItem, Command, FireItem, Millis, TaskId, Timer, Timestamp, limits};
 use campanile_raft::Lane;
 use campanile_seam::{knob, sometimes};
 use campanile_store::{StoreError, TimerKey, View};
@@ -30,7 +30,6 @@ const EXPIRY_ROWS_PER_TICK: usize = 4096;
 
 /// Overdue timers, and the rate limiter that paces their decisions.
 pub(crate) struct Backlog {
-    partition: Partition,
     rate_per_second: u32,
     /// The backlog reads rows of the time index before this instant. The window reads the later ones.
     until: Timestamp,
@@ -56,8 +55,8 @@ struct DeferredRange(Option<(TimerKey, Timestamp)>);
 
 impl DeferredRange {
     /// Extends the range to cover a timer at `wake_at`.
-    fn defer(&mut self, partition: Partition, wake_at: Timestamp) {
-        let first = TimerKey::before(partition, wake_at);
+    fn defer(&mut self, wake_at: Timestamp) {
+        let first = TimerKey::before(wake_at);
         let last = just_after(wake_at);
         self.0 = Some(self.0.map_or((first, last), |(after, until)| (after.min(first), until.max(last))));
     }
@@ -102,10 +101,10 @@ impl LateItem {
 
     /// Returns a key of the time index just before this item's timer. Most of a burst may be decided while its rows are
     /// still there, so a precise key avoids reading them again.
-    fn key_before(&self, partition: Partition, wake_at: Timestamp) -> TimerKey {
+    fn key_before(&self, wake_at: Timestamp) -> TimerKey {
         match self.task() {
             Some(task) => TimerKey { wake_at, timer: Timer::Task(TaskId(task.0.saturating_sub(1))) },
-            None => TimerKey::before(partition, wake_at),
+            None => TimerKey::before(wake_at),
         }
     }
 }
@@ -115,10 +114,9 @@ impl Backlog {
         let until = now.saturating_sub(late_after());
         let from = view.timers_trimmed_until();
         Self {
-            partition: view.partition(),
             rate_per_second,
             until,
-            after: (from < until).then(|| TimerKey::before(view.partition(), from)),
+            after: (from < until).then(|| TimerKey::before(from)),
             late: VecDeque::new(),
             paused: DeferredRange::default(),
             expiries: DeferredRange::default(),
@@ -136,7 +134,7 @@ impl Backlog {
     /// Adds overdue timers. Task expiries and timers of paused tasks are left on disk.
     pub fn add(&mut self, mut late: Vec<Expired>, now: Timestamp) {
         for (wake_at, _) in late.extract_if(.., |(_, armed)| is_expiry(armed)) {
-            self.expiries.defer(self.partition, wake_at);
+            self.expiries.defer(wake_at);
         }
         let late = self.defer_paused(late.into_iter());
         self.late.extend(late);
@@ -148,7 +146,7 @@ impl Backlog {
         let mut others = Vec::new();
         for (wake_at, armed) in timers {
             if is_paused(&armed) {
-                self.paused.defer(self.partition, wake_at);
+                self.paused.defer(wake_at);
             } else {
                 others.push((wake_at, LateItem::Timer(armed)));
             }
@@ -163,7 +161,7 @@ impl Backlog {
             return;
         }
         sometimes!(BacklogSpilled);
-        let first = self.late.iter().map(|(wake_at, late)| late.key_before(self.partition, *wake_at)).min();
+        let first = self.late.iter().map(|(wake_at, late)| late.key_before(*wake_at)).min();
         let last = self.late.iter().map(|(wake_at, _)| *wake_at).max();
         if let (Some(first), Some(last)) = (first, last) {
             self.after = Some(self.after.map_or(first, |after| after.min(first)));
@@ -502,7 +500,7 @@ mod tests {
 
     #[test]
     fn too_many_late_timers_are_read_from_disk_again() {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
+        let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
         let mut backlog = Backlog::new(&store.view(), at(60), 4);
         // Pretend that the time index has been read.
         backlog.after = None;
@@ -674,7 +672,7 @@ mod tests {
 
     #[test]
     fn spill_skips_the_decided_part_of_a_burst() {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
+        let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
         let mut backlog = Backlog::new(&store.view(), at(60), 4);
         backlog.after = None;
         let undecided = |task| Redo { wake_at: at(9), subject: Subject::Task(TaskId(task)) };

@@ -193,7 +193,7 @@ fn find_trim_point(
     // Entries in flight are not in this view. None arms a timer before its own time, which is at least the view's.
     let until = if planted!(GcRemovesPendingTimers) { undecided_since } else { view.time() };
     let mut unusable = Vec::new();
-    let mut after = TimerKey::before(view.partition(), from);
+    let mut after = TimerKey::before(from);
     let step = knob!(GcStep, SCAN_STEP);
     loop {
         let rows = view.timers(Some(after), until, step)?;
@@ -482,11 +482,11 @@ mod tests {
 
     #[test]
     fn unusable_definition_does_not_block_trimming() {
-        use campanile_model::{Entry, Partition, PreparedPut, PutMode, PutTask, TaskStatus};
+        use campanile_model::{Entry, PreparedPut, PutMode, PutTask, TaskStatus};
         use campanile_store::Store;
         use campanile_store::engine::MemDisk;
 
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
+        let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
         // Another build accepted this definition.
         let expression = "from the future".into();
         let time_zone = "UTC".into();

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use campanile_model::{LogPosition, Millis, Partition, RunId, TaskId, Timer, Timestamp, Token};
+use campanile_model::{LogPosition, Millis, RunId, TaskId, Timer, Timestamp, Token};
 use campanile_seam::{knob, planted, probe_fill, sometimes};
 use campanile_store::{StoreError, TaskTimer, TimerKey, TimerRow, View};
 use campanile_timer::Wheel;
@@ -132,13 +132,13 @@ impl Window {
         if self.wheel.len() > 2 * knob!(WindowTimers, CAPACITY) {
             sometimes!(WindowFull);
             tracing::debug!(timers = self.wheel.len(), "the timing wheel is full; the latest timers stay on disk");
-            self.shrink(key.partition());
+            self.shrink();
         }
         probe_fill!("conductor window", self.wheel.len(), 2 * knob!(WindowTimers, CAPACITY));
     }
 
     /// Keeps only the earliest timers, and moves the edge back so that the rest are read from disk later.
-    fn shrink(&mut self, partition: Partition) {
+    fn shrink(&mut self) {
         let now = self.wheel.now();
         let mut timers = Vec::with_capacity(self.wheel.len());
         self.wheel.advance(Timestamp::LAST, &mut timers);
@@ -149,7 +149,7 @@ impl Window {
         }
         self.spilled.truncate(until);
         self.filled_until = until;
-        self.edge = Some(TimerKey::before(partition, until));
+        self.edge = Some(TimerKey::before(until));
         // The edge may now be before timers that have already expired.
         self.expired_until = self.expired_until.max(now);
     }
@@ -179,7 +179,7 @@ impl Window {
 
     /// Reads the next page of rows, a smaller one if the wheel is full. Returns the number of rows.
     fn step(&mut self, view: &View, from: Timestamp, until: Timestamp, waiting: usize) -> Result<usize, StoreError> {
-        let after = self.edge.or(Some(TimerKey::before(view.partition(), from)));
+        let after = self.edge.or(Some(TimerKey::before(from)));
         let capacity = knob!(WindowTimers, CAPACITY);
         let is_full = self.wheel.len() + waiting >= capacity;
         let step = if is_full { (capacity / 400).max(1) } else { knob!(WindowStep, STEP).min(capacity / 2) };
@@ -195,10 +195,10 @@ impl Window {
                 sometimes!(BurstLeftOnDisk, resume_at.is_some());
                 // Everything with an earlier instant than the last row has been read.
                 self.filled_until = resume_at.unwrap_or(last.key.wake_at);
-                self.edge = Some(resume_at.map_or(last.key, |until| TimerKey::before(view.partition(), until)));
+                self.edge = Some(resume_at.map_or(last.key, TimerKey::before));
             }
             _ => {
-                self.edge = Some(TimerKey::before(view.partition(), until));
+                self.edge = Some(TimerKey::before(until));
                 self.filled_until = until;
             }
         }
@@ -289,7 +289,7 @@ mod tests {
 
     /// Returns a window filled at second 0 from an empty index.
     fn empty_window() -> Window {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).expect("an empty disk");
+        let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
         let mut window = Window::new(at(0));
         window.fill(&store.view(), at(0), at(0), 0).expect("a disk");
         window
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn full_window_stops_filling_and_keeps_the_earliest_timers() {
-        let store = Store::open(MemDisk::new().attach(), Partition::FIRST).unwrap();
+        let store = Store::open(MemDisk::new().attach()).unwrap();
         let mut window = empty_window();
         let last_loaded = TimerKey { wake_at: at(27), timer: Timer::Expire(TaskId(9)) };
         assert!(window.spilled.spill_if_dense(at(27), last_loaded).is_some() && window.advance(at(1)).is_empty());

@@ -3,8 +3,8 @@
 
 use campanile_model::api::{Change, LedgerLineView, LedgerView, OriginView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    CatchUpPolicy, HttpTarget, Kind, LogPosition, Millis, NodeId, OccurrenceId, Origin, Overlap, Partition, Reason,
-    RunId, RunState, Schedule, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
+    CatchUpPolicy, HttpTarget, Kind, LogPosition, Millis, NodeId, OccurrenceId, Origin, Overlap, Reason, RunId,
+    RunState, Schedule, Tally, Target, TaskId, TaskSpec, TaskStatus, Timestamp, Token,
 };
 
 use crate::history::{Action, Delivery, Event, FORMAT, Header, History, Outcome, RunRow, Source, TaskRow, Timed};
@@ -146,7 +146,7 @@ impl Recorder {
 
     fn fire(&mut self, ms: i64, version: u32, scheduled_ms: i64) -> RunId {
         self.entry(ms);
-        let run = RunId::at(LogPosition::new(Partition::FIRST, self.index, 0));
+        let run = RunId::at(LogPosition::new(self.index, 0));
         self.tally.fired += 1;
         self.run(ms, version, run, scheduled_ms, RunState::Running);
         self.task(ms, version, scheduled_ms);
@@ -397,7 +397,7 @@ pub fn with_manual_runs(history: History, runs: u32) -> History {
     recorder.task(0, 1, 0);
     for n in 1..=runs {
         recorder.entry(1);
-        let run = RunId::at(LogPosition::new(Partition::FIRST, recorder.index, 0));
+        let run = RunId::at(LogPosition::new(recorder.index, 0));
         recorder.run(1, 1, run, 0, RunState::Running);
         if let Some(Timed { event: Event::Run(row), .. }) = recorder.history.events.last_mut() {
             row.occurrence.origin = Origin::Manual(n);

@@ -6,7 +6,7 @@ use campanile_store::engine::Family;
 use campanile_store::schema::{self, IDEM, LEDGER, NAMES, NAMESPACES, Subspace};
 
 use super::super::Tracker;
-use super::super::stored::{PARTITION, key_of};
+use super::super::stored::key_of;
 use super::{INDEX, NOW, after, position, stored};
 
 /// Returns the violations when a command, given the rows `before`, has this reply and writes these rows.
@@ -41,7 +41,7 @@ fn deletion(row: &Detail) -> Detail {
 }
 
 fn namespace(name: &str) -> Detail {
-    stored(NAMESPACES, schema::namespace_key(PARTITION, name), &Namespace::new(NOW, Counts::default()))
+    stored(NAMESPACES, schema::namespace_key(name), &Namespace::new(NOW, Counts::default()))
 }
 
 fn role() -> Detail {
@@ -52,11 +52,7 @@ fn audit(index: u64, by: &str) -> Detail {
     let by = Actor { name: by.into(), ..Actor::default() };
     let did = "delete_role".into();
     let to = "reader".into();
-    stored(
-        NAMES,
-        schema::audit_key(PARTITION, NOW, position(index)),
-        &AuditRow { by, did, to, count: 1, ..AuditRow::default() },
-    )
+    stored(NAMES, schema::audit_key(NOW, position(index)), &AuditRow { by, did, to, count: 1, ..AuditRow::default() })
 }
 
 #[test]
@@ -92,7 +88,7 @@ fn only_expired_keys_are_removed() {
             is_held: false,
             breaker: Default::default(),
         };
-        stored(IDEM, schema::namespaced_key(PARTITION, "default", name), &row)
+        stored(IDEM, schema::namespaced_key("default", name), &row)
     };
     let rows = [key("old", NOW.saturating_sub(Millis(1))), key("young", after(1))];
     let command = Command::ExpireKeys { before: after(5), max_keys: 9 };

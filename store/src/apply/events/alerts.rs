@@ -24,7 +24,7 @@ impl Apply<'_> {
     }
 
     fn save_rule(&mut self, namespace: &str, name: &str, rule: Option<&AlertRule>) {
-        schema::set_named_row(self.overlay, self.partition, namespace, name, rule);
+        schema::set_named_row(self.overlay, namespace, name, rule);
         self.emit(Effect::AlertsChanged);
     }
 
@@ -42,7 +42,7 @@ impl Apply<'_> {
             && self.named_row::<AlertRule>(namespace, name)?.is_some_and(is_other_condition)
         {
             // The new condition may never have evidence about the subjects of the old one.
-            let alerts = schema::alerts(&self.read(), self.partition, namespace, name, usize::MAX)?;
+            let alerts = schema::alerts(&self.read(), namespace, name, usize::MAX)?;
             let ended: Vec<AlertFinding> = alerts.into_iter().map(|alert| (alert.subject, None)).collect();
             self.record_findings(namespace, name, &ended)?;
         }
@@ -76,7 +76,7 @@ impl Apply<'_> {
     /// Ends the firing alerts under the rule's current labels, which identify them in an Alertmanager, and fires them
     /// under its next ones.
     fn relabel_alerts(&mut self, namespace: &str, name: &str, rule: &mut AlertRule) -> ApplyResult<()> {
-        let alerts = schema::alerts(&self.read(), self.partition, namespace, name, usize::MAX)?;
+        let alerts = schema::alerts(&self.read(), namespace, name, usize::MAX)?;
         for alert in alerts.into_iter().filter(|alert| alert.is_announced) {
             let firing = Notification::new(alert, false, self.time);
             let ended = Notification { is_resolved: true, labels: Some(rule.spec.labels.clone()), ..firing.clone() };
@@ -93,7 +93,7 @@ impl Apply<'_> {
         for subject in subjects {
             let key = schema::name_in_rule(name, subject);
             if self.named_row::<Alert>(namespace, &key)?.is_some() {
-                schema::set_named_row::<Alert>(self.overlay, self.partition, namespace, &key, None);
+                schema::set_named_row::<Alert>(self.overlay, namespace, &key, None);
                 rule.firing -= 1;
             }
         }
@@ -103,8 +103,8 @@ impl Apply<'_> {
 
     /// Deletes the alerts and the notifications whose names start with `prefix`.
     pub(super) fn delete_alerts(&mut self, namespace: &str, prefix: &str) {
-        schema::delete_named_rows::<Alert>(self.overlay, self.partition, namespace, prefix);
-        schema::delete_named_rows::<Notification>(self.overlay, self.partition, namespace, prefix);
+        schema::delete_named_rows::<Alert>(self.overlay, namespace, prefix);
+        schema::delete_named_rows::<Notification>(self.overlay, namespace, prefix);
     }
 
     pub(super) fn silence_alert_rule(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
@@ -141,7 +141,7 @@ impl Apply<'_> {
                 _ => continue,
             };
             changed += 1;
-            schema::set_named_row(self.overlay, self.partition, namespace, &key, (!is_resolved).then_some(&alert));
+            schema::set_named_row(self.overlay, namespace, &key, (!is_resolved).then_some(&alert));
             if alert.is_announced {
                 self.announce_alert(namespace, name, &mut rule, Notification::new(alert, is_resolved, self.time))?;
             }
@@ -179,7 +179,7 @@ impl Apply<'_> {
     /// Returns the end of the stack trace, or else of the log, of a task's latest run, if that has failed.
     fn last_failure(&self, task: &TaskName) -> ApplyResult<Option<String>> {
         let read = self.read();
-        let Some(task) = schema::find_task(&read, self.partition, task)? else { return Ok(None) };
+        let Some(task) = schema::find_task(&read, task)? else { return Ok(None) };
         let last = task.history.results.last.map(|(run, ..)| run).or(task.one_shot_run.map(|(_, run)| run));
         let run = last.map(|run| schema::finished_run(&read, run)).transpose()?.flatten();
         let Some(run) = run.filter(|run| run.state != RunState::Succeeded) else { return Ok(None) };
@@ -193,7 +193,7 @@ impl Apply<'_> {
 
     fn add_notification(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, notification: &Notification) {
         let key = schema::numbered_name(name, rule.unsent.end);
-        schema::set_named_row(self.overlay, self.partition, namespace, &key, Some(notification));
+        schema::set_named_row(self.overlay, namespace, &key, Some(notification));
         rule.unsent.end += 1;
         let first_kept = rule.unsent.end.saturating_sub(limits::NOTIFICATIONS);
         if first_kept > rule.unsent.start && self.level().has(Rule::AlertRecipients) {
@@ -207,7 +207,7 @@ impl Apply<'_> {
     fn drop_notifications(&mut self, namespace: &str, name: &str, rule: &mut AlertRule, next: u64) {
         while rule.unsent.start < next.min(rule.unsent.end) {
             let key = schema::numbered_name(name, rule.unsent.start);
-            schema::set_named_row::<Notification>(self.overlay, self.partition, namespace, &key, None);
+            schema::set_named_row::<Notification>(self.overlay, namespace, &key, None);
             rule.unsent.start += 1;
         }
         rule.sending.ahead.retain(|_, number| *number > rule.unsent.start);

@@ -15,13 +15,9 @@ use super::STEP_BYTES;
 use crate::apply::context::{Apply, ApplyResult};
 use crate::apply::correction::Correction;
 use crate::error::StoreResult;
-use crate::schema::{self, Matches, Wait, Waiter};
+use crate::schema::{self, InboxKey, Matches, Wait, Waiter};
 
 impl Apply<'_> {
-    pub(super) fn delayed_matches<'k>(&self, namespace: &'k str) -> Matches<'k> {
-        Matches(self.inbox_key(namespace), MatchState::Delayed)
-    }
-
     /// Stores a match until it is due, which is not before `earliest`. The caller writes the task.
     pub(super) fn delay_match(
         &mut self,
@@ -32,7 +28,7 @@ impl Apply<'_> {
         earliest: Timestamp,
     ) -> StoreResult<()> {
         let namespace = &task.namespace.clone();
-        let latest = |key| schema::debounced(&self.read(), self.inbox_key(namespace), task.id, key);
+        let latest = |key| schema::debounced(&self.read(), InboxKey { namespace }, task.id, key);
         // A match from below level 17 is under its plain key.
         let mut others = delay.debounce_key().into_iter().chain(delay.debounce).map(latest);
         if let Some(other) = others.find_map(Result::transpose).transpose()? {
@@ -60,10 +56,10 @@ impl Apply<'_> {
     }
 
     fn store_delayed(&mut self, namespace: &str, mut id: MatchId, mut delayed: DelayedMatch) -> StoreResult<()> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         id.at = delayed.fires_at(id.at, self.gap());
         delayed.delay.restores = self.gap().map_or(0, |gap| gap.restores);
-        self.delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
+        delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
         let delay = &delayed.delay;
         delay
             .debounce_key()
@@ -124,7 +120,7 @@ impl Apply<'_> {
             by.accepted_at < delayed.fires_at(id.at, self.gap())
                 || (self.may_be_late(by) && reason == Reason::Withdrawn)
         };
-        let delayed = self.delayed_matches(&task.namespace).get(&self.read(), id)?.filter(is_in_time);
+        let delayed = delayed_matches(&task.namespace).get(&self.read(), id)?.filter(is_in_time);
         if let Some(delayed) = &delayed {
             sometimes!(DelayedMatchCancelled);
             self.remove_delayed(&task.namespace, id, &delayed.delay)?;
@@ -136,8 +132,8 @@ impl Apply<'_> {
     }
 
     pub(super) fn remove_delayed(&mut self, namespace: &str, id: MatchId, delay: &Delay) -> StoreResult<()> {
-        let key = self.inbox_key(namespace);
-        self.delayed_matches(namespace).set::<DelayedMatch>(self.overlay, id, None);
+        let key = InboxKey { namespace };
+        delayed_matches(namespace).set::<DelayedMatch>(self.overlay, id, None);
         self.inbox_mut(namespace).pending -= 1;
         if let Some(debounce) = delay.debounce_key()
             && schema::debounced(&self.read(), key, id.task, debounce)? == Some(id)
@@ -155,7 +151,7 @@ impl Apply<'_> {
     /// Fires matches that are due, and that no unmatched event can still cancel. Stops at a match with `unless` that was
     /// due after `held_after`. Returns their number.
     pub(super) fn fire_delayed(&mut self, namespace: &str, held_after: Timestamp) -> ApplyResult<u32> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let inbox = self.inbox(namespace);
         let Some(first) = inbox.next_due else { return Ok(0) };
         let until: Timestamp = match inbox.backlog() {
@@ -166,7 +162,7 @@ impl Apply<'_> {
         let max_bytes = self.overlay.bytes() + STEP_BYTES;
         let mut done = 0;
         loop {
-            let next = self.delayed_matches(namespace).next::<DelayedMatch>(&self.read(), from)?;
+            let next = delayed_matches(namespace).next::<DelayedMatch>(&self.read(), from)?;
             self.inbox_mut(namespace).next_due = next.as_ref().map(|(id, _)| id.at);
             let has_room = done < knob!(EventStep, EVENT_STEP) && self.overlay.bytes() < max_bytes;
             let is_due = |(id, delayed): &(MatchId, DelayedMatch)| {
@@ -198,4 +194,8 @@ impl Apply<'_> {
 /// Counts the end of a pending match. One from below level 17 was never counted.
 pub(super) fn end_pending(task: &mut TaskState) {
     task.details.matches.pending = task.details.matches.pending.saturating_sub(1);
+}
+
+pub(super) fn delayed_matches(namespace: &str) -> Matches<'_> {
+    Matches(InboxKey { namespace }, MatchState::Delayed)
 }

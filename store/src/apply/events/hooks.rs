@@ -10,7 +10,7 @@ use super::intake::Sender;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::apply::tasks::history::push_bounded;
 use crate::error::StoreResult;
-use crate::schema::{self, AcceptedEvent};
+use crate::schema::{self, AcceptedEvent, InboxKey};
 
 impl Apply<'_> {
     pub(super) fn set_hook(&mut self, namespace: &str, name: &str, hook: Option<&HookSpec>) -> ApplyResult {
@@ -19,9 +19,9 @@ impl Apply<'_> {
             return reject(Code::HookNotFound, format!("there is no hook {name:?}"));
         };
         self.check_count::<HookSpec>(namespace, change, limits::HOOKS)?;
-        schema::set_named_row(self.overlay, self.partition, namespace, name, hook);
+        schema::set_named_row(self.overlay, namespace, name, hook);
         if hook.is_none() && self.level().has(Rule::HookCounts) {
-            schema::set_named_row::<HookCounts>(self.overlay, self.partition, namespace, name, None);
+            schema::set_named_row::<HookCounts>(self.overlay, namespace, name, None);
         }
         Ok(Reply::Stored(change))
     }
@@ -61,7 +61,7 @@ impl Apply<'_> {
         if self.named_row::<HookSpec>(namespace, hook)?.is_some() {
             let mut counts = self.named_row(namespace, hook)?.unwrap_or_default();
             change(&mut counts);
-            schema::set_named_row(self.overlay, self.partition, namespace, hook, Some(&counts));
+            schema::set_named_row(self.overlay, namespace, hook, Some(&counts));
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Apply<'_> {
     /// Has an event's identity kept beyond the window, and returns until when.
     pub(super) fn keep_hook_id(&mut self, namespace: &str, identity: u128) -> Timestamp {
         let window = self.cached.namespaces[namespace].row.quota().window();
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let until = self.time.saturating_add(limits::HOOK_IDS_KEPT.max(window));
         schema::set_hook_id(self.overlay, key, until, identity, true);
         self.inbox_mut(namespace).hook_ids.add(until);
@@ -79,7 +79,7 @@ impl Apply<'_> {
     /// Does one bounded step, and returns whether more ids have expired.
     pub(super) fn remove_expired_hook_ids(&mut self, namespace: &str) -> StoreResult<bool> {
         let Some(first) = self.inbox(namespace).hook_ids.first.filter(|at| *at <= self.time) else { return Ok(false) };
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let max = knob!(EventStep, EVENT_TRIM_STEP);
         for (done, (until, identity)) in schema::hook_ids(&self.read(), key, first, max + 1)?.into_iter().enumerate() {
             if until > self.time || done == max {

@@ -9,7 +9,7 @@ use campanile_model::{
 
 use crate::apply::context::Apply;
 use crate::error::{StoreError, StoreResult};
-use crate::schema::{self, IndexKey, PatternCounts};
+use crate::schema::{self, InboxKey, IndexKey, PatternCounts};
 
 /// Groups a definition's triggers by their patterns.
 fn by_pattern(spec: &TaskSpec) -> BTreeMap<&String, Vec<(u8, Trigger)>> {
@@ -45,7 +45,7 @@ impl Apply<'_> {
         let Some(since) = task.events.since.take() else { return Ok(()) };
         let namespace = &task.namespace;
         let spec = schema::required_spec(&self.read(), task.id, task.version)?;
-        let inbox_key = self.inbox_key(namespace);
+        let inbox_key = InboxKey { namespace };
         let inbox = self.inbox(namespace);
         for pattern in by_pattern(&spec).into_keys() {
             let key = IndexKey { pattern: pattern.clone(), candidate: Candidate::Task(task.id), since };
@@ -73,7 +73,7 @@ impl Apply<'_> {
     }
 
     pub(super) fn add_index_row(&mut self, namespace: &str, key: &IndexKey, row: &IndexRow) -> StoreResult<()> {
-        let inbox_key = self.inbox_key(namespace);
+        let inbox_key = InboxKey { namespace };
         schema::set_index_row(self.overlay, inbox_key, key, Some(row));
         let inbox = self.inbox_mut(namespace);
         inbox.indexed += 1;
@@ -82,7 +82,7 @@ impl Apply<'_> {
     }
 
     pub(super) fn delete_index_row(&mut self, namespace: &str, key: &IndexKey) -> StoreResult<()> {
-        let inbox_key = self.inbox_key(namespace);
+        let inbox_key = InboxKey { namespace };
         schema::set_index_row(self.overlay, inbox_key, key, None);
         let inbox = self.inbox_mut(namespace);
         inbox.indexed -= 1;
@@ -96,7 +96,7 @@ impl Apply<'_> {
         pattern: &str,
         change: fn(&mut PatternCounts),
     ) -> StoreResult<()> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let mut counts = schema::pattern_counts(&self.read(), key, pattern)?;
         change(&mut counts);
         schema::put_pattern_counts(self.overlay, key, pattern, counts);
@@ -105,7 +105,7 @@ impl Apply<'_> {
 
     /// Has a row tidied once the events that have arrived so far are matched.
     pub(super) fn tidy_later(&mut self, namespace: &str, key: &IndexKey) {
-        let inbox_key = self.inbox_key(namespace);
+        let inbox_key = InboxKey { namespace };
         let until = self.inbox(namespace).next;
         schema::set_retired(self.overlay, inbox_key, until, key, true);
         self.inbox_mut(namespace).retired_from.get_or_insert(until);

@@ -12,7 +12,7 @@ use campanile_seam::{knob, sometimes};
 
 use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::error::StoreResult;
-use crate::schema::{self, AcceptedEvent, Candidates};
+use crate::schema::{self, AcceptedEvent, Candidates, InboxKey};
 
 /// The most rows of the index that intake reads for one type.
 const ROWS_AT_INTAKE: u64 = 16;
@@ -51,7 +51,7 @@ impl Apply<'_> {
         sender: Sender,
     ) -> ApplyResult<Vec<Result<Intake, Rejection>>> {
         self.check_namespace_open(namespace)?;
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let quota = self.cached.namespaces[namespace].row.quota();
         let mut results = Vec::new();
         let mut new = Vec::new();
@@ -104,7 +104,7 @@ impl Apply<'_> {
 
     /// Appends an event to the inbox, and returns its number.
     pub(super) fn store_event(&mut self, namespace: &str, stored: &StoredEvent) -> u64 {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let number = self.inbox(namespace).next;
         schema::put_event(self.overlay, key, number, stored);
         self.inbox_mut(namespace).next += 1;
@@ -142,7 +142,7 @@ impl Apply<'_> {
             return Ok(found.clone());
         }
         let read = self.read();
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let index = schema::type_index(&read, key, kind)?;
         let is_small = index.counts.rows <= ROWS_AT_INTAKE;
         let candidates = is_small.then(|| schema::candidates(&read, key, &index, None, usize::MAX)).transpose()?;

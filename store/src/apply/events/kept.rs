@@ -9,10 +9,11 @@ use campanile_model::{
 use campanile_seam::{knob, sometimes};
 
 use super::STEP_BYTES;
+use super::delays::delayed_matches;
 use super::delays::end_pending;
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::error::StoreResult;
-use crate::schema::{self, Matches, Wait, Waiter};
+use crate::schema::{self, InboxKey, Matches, Wait, Waiter};
 
 impl Apply<'_> {
     /// Has the later events that a match's workflow waits for kept, or ends that.
@@ -33,7 +34,7 @@ impl Apply<'_> {
     }
 
     fn add_kept(&mut self, namespace: &str, state: MatchState, id: MatchId, kept: &KeptMatch) -> StoreResult<()> {
-        Matches(self.inbox_key(namespace), state).set(self.overlay, id, Some(kept));
+        Matches(InboxKey { namespace }, state).set(self.overlay, id, Some(kept));
         let inbox = self.inbox_mut(namespace);
         inbox.pending += u64::from(state == Waiting);
         if state == Waiting { &mut inbox.waiting } else { &mut inbox.unfired }.add(id.at);
@@ -41,7 +42,7 @@ impl Apply<'_> {
     }
 
     fn remove_kept(&mut self, namespace: &str, state: MatchState, id: MatchId, kept: &KeptMatch) -> StoreResult<()> {
-        Matches(self.inbox_key(namespace), state).set::<KeptMatch>(self.overlay, id, None);
+        Matches(InboxKey { namespace }, state).set::<KeptMatch>(self.overlay, id, None);
         let inbox = self.inbox_mut(namespace);
         inbox.pending -= u64::from(state == Waiting);
         if state == Waiting { &mut inbox.waiting } else { &mut inbox.unfired }.remove();
@@ -113,7 +114,7 @@ impl Apply<'_> {
             && self.overlay.bytes() < max_bytes
             && self.has_room_for_run(namespace)
         {
-            let next = Matches(self.inbox_key(namespace), Waiting).next::<KeptMatch>(&self.read(), from)?;
+            let next = Matches(InboxKey { namespace }, Waiting).next::<KeptMatch>(&self.read(), from)?;
             let Some((id, kept)) = next else { break };
             self.inbox_mut(namespace).waiting.first = Some(id.at);
             self.remove_kept(namespace, Waiting, id, &kept)?;
@@ -139,7 +140,7 @@ impl Apply<'_> {
         let mut bytes = 0;
         let mut done = 0;
         loop {
-            let next = Matches(self.inbox_key(namespace), Unfired).next::<KeptMatch>(&self.read(), from)?;
+            let next = Matches(InboxKey { namespace }, Unfired).next::<KeptMatch>(&self.read(), from)?;
             let Some((id, kept)) = next else { return Ok(false) };
             self.inbox_mut(namespace).unfired.first = Some(id.at);
             if id.at > self.time || done >= knob!(EventStep, EVENT_STEP) || bytes >= STEP_BYTES {
@@ -170,7 +171,7 @@ impl Apply<'_> {
         let mut next = self.inbox(namespace).orphans_from;
         for _ in 0..knob!(EventStep, EVENT_STEP) {
             let Some((state, from)) = next.filter(|_| bytes < STEP_BYTES) else { break };
-            let found = Matches(self.inbox_key(namespace), state).scan(&self.read(), from).next().transpose()?;
+            let found = Matches(InboxKey { namespace }, state).scan(&self.read(), from).next().transpose()?;
             let Some((id, row)) = found else {
                 let later = [Delayed, Waiting, Unfired].into_iter().skip_while(|other| *other != state).nth(1);
                 next = later.map(|state| (state, MatchId::first_at(Timestamp::MIN)));
@@ -207,7 +208,7 @@ impl Apply<'_> {
     ) -> ApplyResult {
         let mut task = self.task_of_matches(namespace, task)?;
         let mut done = 0;
-        let matches = Matches(self.inbox_key(namespace), state);
+        let matches = Matches(InboxKey { namespace }, state);
         let task_id = task.id;
         for id in ids.iter().copied().filter(|id| id.task == task_id) {
             let event = if state == Delayed {
@@ -233,10 +234,10 @@ impl Apply<'_> {
 
     /// Lets a delayed match that came during a pause fire when it is due. Returns whether there was one.
     fn release_paused_match(&mut self, namespace: &str, id: MatchId) -> StoreResult<bool> {
-        let delayed = self.delayed_matches(namespace).get::<DelayedMatch>(&self.read(), id)?;
+        let delayed = delayed_matches(namespace).get::<DelayedMatch>(&self.read(), id)?;
         let Some(mut delayed) = delayed.filter(|delayed| delayed.delay.is_paused) else { return Ok(false) };
         delayed.delay.is_paused = false;
-        self.delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
+        delayed_matches(namespace).set(self.overlay, id, Some(&delayed));
         Ok(true)
     }
 
@@ -256,7 +257,7 @@ impl Apply<'_> {
         }
         let task_id = task.id;
         for (id, matched) in matches.iter().filter(|(id, _)| id.task == task_id) {
-            let kept = Matches(self.inbox_key(namespace), Unfired).get::<KeptMatch>(&self.read(), *id)?;
+            let kept = Matches(InboxKey { namespace }, Unfired).get::<KeptMatch>(&self.read(), *id)?;
             let Some(kept) = kept else {
                 done += u32::from(self.release_paused_match(namespace, *id)?);
                 continue;

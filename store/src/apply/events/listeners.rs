@@ -9,10 +9,11 @@ use campanile_model::{
 };
 use campanile_seam::sometimes;
 
+use super::delays::delayed_matches;
 use crate::apply::context::Apply;
 use crate::apply::notice::Notice;
 use crate::error::StoreResult;
-use crate::schema::{self, IndexKey, ListenerKey, Wait, Waiter, overdue_key};
+use crate::schema::{self, InboxKey, IndexKey, ListenerKey, Wait, Waiter, overdue_key};
 
 /// Passing this many bytes to a step counts as waking one more waiter.
 const BYTES_PER_WAKE: usize = 4 << 10;
@@ -22,13 +23,9 @@ fn index_key(id: ListenerId, listener: &Listener) -> IndexKey {
 }
 
 impl Apply<'_> {
-    fn listener_key<'k>(&self, namespace: &'k str, id: ListenerId) -> ListenerKey<'k> {
-        ListenerKey { inbox: self.inbox_key(namespace), id }
-    }
-
     /// Adds a waiter or an interest, and its listener if that is new.
     pub fn add_wait(&mut self, namespace: &str, event: &EventWait, wait: Wait) -> StoreResult<()> {
-        let key = self.listener_key(namespace, ListenerId::of(event));
+        let key = listener_key(namespace, ListenerId::of(event));
         let mut listener = match schema::listener(&self.read(), key)? {
             Some(listener) => listener,
             None => {
@@ -57,7 +54,7 @@ impl Apply<'_> {
 
     /// Removes a waiter or an interest, if it exists.
     pub fn remove_wait(&mut self, namespace: &str, id: ListenerId, wait: Wait) -> StoreResult<()> {
-        let key = self.listener_key(namespace, id);
+        let key = listener_key(namespace, id);
         let exists = schema::has_wait(&self.read(), key, wait)?;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(|_| exists) else { return Ok(()) };
         *if wait.key.is_some() { &mut listener.waiters } else { &mut listener.interests } -= 1;
@@ -78,14 +75,14 @@ impl Apply<'_> {
         from: u64,
         taken: &[u64],
     ) -> StoreResult<Option<(u64, Json)>> {
-        schema::kept_event(&self.read(), self.listener_key(namespace, id), value, from, taken)
+        schema::kept_event(&self.read(), listener_key(namespace, id), value, from, taken)
     }
 
     /// Returns whether an event that was accepted by this time has yet to be matched.
     pub fn has_unmatched_event(&self, namespace: &str, accepted_by: Timestamp) -> StoreResult<bool> {
         let inbox = self.inbox(namespace);
         Ok(inbox.backlog() > 0
-            && schema::unmatched_event(&self.read(), self.inbox_key(namespace), inbox.cursor.event)?.accepted_at
+            && schema::unmatched_event(&self.read(), InboxKey { namespace }, inbox.cursor.event)?.accepted_at
                 <= accepted_by)
     }
 
@@ -105,7 +102,7 @@ impl Apply<'_> {
         stored: &StoredEvent,
         wakes_left: &mut usize,
     ) -> StoreResult<bool> {
-        let key = self.listener_key(namespace, id);
+        let key = listener_key(namespace, id);
         let data = stored.event.data.clone().unwrap_or_else(Json::null);
         let mut waits = schema::waits(&self.read(), key, Some(value), 0..number + 1, *wakes_left + 1)?;
         if self.may_be_late(stored) {
@@ -146,7 +143,7 @@ impl Apply<'_> {
         if !self.wake_key(namespace, id, value, number, stored, wakes_left)? {
             return Ok(false);
         }
-        let key = self.listener_key(namespace, id);
+        let key = listener_key(namespace, id);
         let is_wanted = |listener: &Listener| listener.interests > 0 && listener.kept_from <= number;
         let Some(mut listener) = schema::listener(&self.read(), key)?.filter(is_wanted) else { return Ok(true) };
         if self.level().has(Rule::KeptMatches) && self.has_many_pending_events(namespace) {
@@ -176,7 +173,7 @@ impl Apply<'_> {
 
     /// Lets a match that is overdue still be withdrawn by an event that a source reads late.
     fn wait_for_late_event(&mut self, namespace: &str, id: MatchId, wait: Wait) -> StoreResult<()> {
-        let delayed: Option<DelayedMatch> = self.delayed_matches(namespace).get(&self.read(), id)?;
+        let delayed: Option<DelayedMatch> = delayed_matches(namespace).get(&self.read(), id)?;
         match delayed.and_then(|delayed| delayed.delay.unless) {
             Some((unless, value)) if self.level().has(Rule::OverdueMatchesListen) => {
                 self.add_wait(namespace, &unless, Wait { key: Some(overdue_key(value)), ..wait })
@@ -193,7 +190,7 @@ impl Apply<'_> {
         id: ListenerId,
         rows_left: &mut usize,
     ) -> StoreResult<bool> {
-        let key = self.listener_key(namespace, id);
+        let key = listener_key(namespace, id);
         let Some(mut listener) = schema::listener(&self.read(), key)? else { return Ok(true) };
         let oldest_interest = schema::waits(&self.read(), key, None, listener.kept_from..u64::MAX, 1)?.pop();
         let needed_from = oldest_interest.map_or(u64::MAX, |interest| interest.from);
@@ -211,4 +208,8 @@ impl Apply<'_> {
         }
         Ok(first_left.is_none())
     }
+}
+
+fn listener_key(namespace: &str, id: ListenerId) -> ListenerKey<'_> {
+    ListenerKey { inbox: InboxKey { namespace }, id }
 }

@@ -81,10 +81,6 @@ impl Apply<'_> {
         Ok(Reply::Lines { done })
     }
 
-    fn inbox_key<'k>(&self, namespace: &'k str) -> InboxKey<'k> {
-        InboxKey { partition: self.partition, namespace }
-    }
-
     /// Returns a namespace's inbox, which is empty if the namespace is gone.
     pub fn inbox(&self, namespace: &str) -> Inbox {
         self.cached.namespaces.get(namespace).map(|cached| cached.inbox).unwrap_or_default()
@@ -105,7 +101,7 @@ impl Apply<'_> {
         revision: u64,
         events: &[EventMatches],
     ) -> ApplyResult<u32> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let max_bytes = self.overlay.bytes() + STEP_BYTES;
         let mut wakes_left = knob!(EventStep, EVENT_STEP);
         let mut done = 0;
@@ -161,21 +157,21 @@ impl Apply<'_> {
     /// Deletes the events, the index, the hooks, the sources, the alerts and the plug-ins of a namespace that is being
     /// removed.
     pub fn delete_namespace_events(&mut self, namespace: &str) -> StoreResult<()> {
-        for (_, _, source) in schema::named_rows::<SourceRow>(&self.read(), self.partition, Some(namespace))? {
+        for (_, _, source) in schema::named_rows::<SourceRow>(&self.read(), Some(namespace))? {
             self.abandon_session(source)?;
         }
         if self.level().has(Rule::HookCounts) {
-            schema::delete_named_rows::<HookCounts>(self.overlay, self.partition, namespace, "");
-            schema::delete_named_rows::<KeptMessage>(self.overlay, self.partition, namespace, "");
+            schema::delete_named_rows::<HookCounts>(self.overlay, namespace, "");
+            schema::delete_named_rows::<KeptMessage>(self.overlay, namespace, "");
         }
         for family in [schema::EVENTS, schema::TRIGGERS] {
-            self.inbox_key(namespace).delete_all(self.overlay, family);
+            InboxKey { namespace }.delete_all(self.overlay, family);
         }
-        schema::delete_named_rows::<HookSpec>(self.overlay, self.partition, namespace, "");
-        schema::delete_named_rows::<SourceRow>(self.overlay, self.partition, namespace, "");
-        schema::delete_named_rows::<campanile_model::AlertRule>(self.overlay, self.partition, namespace, "");
-        schema::delete_named_rows::<campanile_model::Plugin>(self.overlay, self.partition, namespace, "");
-        schema::delete_named_rows::<campanile_model::PluginModule>(self.overlay, self.partition, namespace, "");
+        schema::delete_named_rows::<HookSpec>(self.overlay, namespace, "");
+        schema::delete_named_rows::<SourceRow>(self.overlay, namespace, "");
+        schema::delete_named_rows::<campanile_model::AlertRule>(self.overlay, namespace, "");
+        schema::delete_named_rows::<campanile_model::Plugin>(self.overlay, namespace, "");
+        schema::delete_named_rows::<campanile_model::PluginModule>(self.overlay, namespace, "");
         self.delete_alerts(namespace, "");
         self.emit(Effect::SourcesChanged);
         Ok(())

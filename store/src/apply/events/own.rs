@@ -9,7 +9,7 @@ use campanile_seam::sometimes;
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
-use crate::schema::{self, RunBlob};
+use crate::schema::{self, InboxKey, RunBlob};
 
 impl Apply<'_> {
     /// Announces the end of a run, unless it was cancelled or is a step or a part of another run.
@@ -79,7 +79,7 @@ impl Apply<'_> {
     pub fn is_listened_for(&self, namespace: &str, kind: OwnEventType) -> StoreResult<bool> {
         let may_listen = |cached: &crate::apply::CachedNamespace| cached.inbox.indexed_own > 0 && !cached.row.closing;
         Ok(self.cached.namespaces.get(namespace).is_some_and(may_listen)
-            && schema::type_index(&self.read(), self.inbox_key(namespace), kind.as_str())?.counts.rows > 0)
+            && schema::type_index(&self.read(), InboxKey { namespace }, kind.as_str())?.counts.rows > 0)
     }
 
     /// Adds an event to the inbox. The leader matches it, because firing here would re-enter the caller.

@@ -37,7 +37,7 @@ impl Apply<'_> {
             self.set_module(namespace, name, &oldest, None);
         }
         self.set_module(namespace, name, version, Some(module));
-        schema::set_named_row(self.overlay, self.partition, namespace, name, Some(&plugin));
+        schema::set_named_row(self.overlay, namespace, name, Some(&plugin));
         Ok(Reply::Stored(change))
     }
 
@@ -47,7 +47,7 @@ impl Apply<'_> {
             return reject(Code::PluginNotFound, format!("there is no plug-in {name:?}"));
         };
         versions.iter().for_each(|(version, _)| self.set_module(namespace, name, version, None));
-        schema::set_named_row::<Plugin>(self.overlay, self.partition, namespace, name, None);
+        schema::set_named_row::<Plugin>(self.overlay, namespace, name, None);
         Ok(Reply::Stored(Stored::Deleted))
     }
 
@@ -56,13 +56,13 @@ impl Apply<'_> {
         let mut plugin: Plugin = self.named_row(namespace, name)?.unwrap_or_default();
         if let Some(position @ 1..) = plugin.versions.iter().position(|(installed, _)| installed.name == version) {
             self.set_module(namespace, name, &plugin.versions.remove(position).0, None);
-            schema::set_named_row(self.overlay, self.partition, namespace, name, Some(&plugin));
+            schema::set_named_row(self.overlay, namespace, name, Some(&plugin));
         }
         Ok(Reply::Done)
     }
 
     fn set_module(&mut self, namespace: &str, plugin: &str, version: &PluginVersion, module: Option<&PluginModule>) {
         let name = schema::module_name(plugin, &version.name);
-        schema::set_named_row(self.overlay, self.partition, namespace, &name, module);
+        schema::set_named_row(self.overlay, namespace, &name, module);
     }
 }

@@ -47,7 +47,7 @@ impl Apply<'_> {
                 }
             }
         }
-        schema::set_named_row(self.overlay, self.partition, namespace, &read.name, Some(&row));
+        schema::set_named_row(self.overlay, namespace, &read.name, Some(&row));
         Ok(Reply::Revision(row.revision))
     }
 
@@ -121,10 +121,9 @@ impl Apply<'_> {
         counts.next += 1;
         counts.bytes += kept.message.bytes() as u64;
         let row_name = schema::numbered_name(source, kept.number);
-        schema::set_named_row(self.overlay, self.partition, namespace, &row_name, Some(&kept));
+        schema::set_named_row(self.overlay, namespace, &row_name, Some(&kept));
         while row.details.kept.count > limits::KEPT_MESSAGES || row.details.kept.bytes > limits::KEPT_MESSAGES_BYTES {
-            let oldest =
-                schema::kept_messages(&self.read(), self.partition, namespace, source, row.details.kept.first).next();
+            let oldest = schema::kept_messages(&self.read(), namespace, source, row.details.kept.first).next();
             let Some(oldest) = oldest.transpose()? else { break };
             self.remove_message(namespace, source, row, &oldest);
             row.details.kept.first = oldest.number + 1;
@@ -134,7 +133,7 @@ impl Apply<'_> {
 
     fn remove_message(&mut self, namespace: &str, source: &str, row: &mut SourceRow, kept: &KeptMessage) {
         let name = schema::numbered_name(source, kept.number);
-        schema::set_named_row::<KeptMessage>(self.overlay, self.partition, namespace, &name, None);
+        schema::set_named_row::<KeptMessage>(self.overlay, namespace, &name, None);
         row.rejects.retain(|listed| *listed != kept.rejection);
         let counts = &mut row.details.kept;
         counts.count -= 1;
@@ -178,7 +177,7 @@ impl Apply<'_> {
             row.details.streak = RejectStreak::default();
             done += 1;
         }
-        schema::set_named_row(self.overlay, self.partition, namespace, source, Some(&row));
+        schema::set_named_row(self.overlay, namespace, source, Some(&row));
         Ok(Reply::Lines { done })
     }
 }

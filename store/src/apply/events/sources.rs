@@ -17,14 +17,12 @@ const MAX_SEEKS: usize = 1000;
 
 impl Apply<'_> {
     pub(super) fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
-        schema::named_row(&self.read(), self.partition, namespace, name)
+        schema::named_row(&self.read(), namespace, name)
     }
 
     /// Rejects one more row where there are already `max`.
     pub(super) fn check_count<T: NamedRow>(&self, namespace: &str, change: Stored, max: usize) -> ApplyResult<()> {
-        if change == Stored::Created
-            && schema::named_rows::<T>(&self.read(), self.partition, Some(namespace))?.len() >= max
-        {
+        if change == Stored::Created && schema::named_rows::<T>(&self.read(), Some(namespace))?.len() >= max {
             return reject(
                 Code::LimitExceeded,
                 format!("the limit of {max} {}s is reached; delete one first", T::NAME),
@@ -39,14 +37,14 @@ impl Apply<'_> {
         };
         self.check_count::<BrokerSpec>("", change, limits::BROKERS)?;
         if broker.is_none() {
-            let sources = schema::named_rows::<SourceRow>(&self.read(), self.partition, None)?;
+            let sources = schema::named_rows::<SourceRow>(&self.read(), None)?;
             if let Some((namespace, source, _)) = sources.iter().find(|(_, _, row)| row.spec.broker == name) {
                 let message =
                     format!("source {source:?} of namespace {namespace:?} reads from the broker; delete it first");
                 return reject(Code::BrokerInUse, message);
             }
         }
-        schema::set_named_row(self.overlay, self.partition, "", name, broker);
+        schema::set_named_row(self.overlay, "", name, broker);
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(change))
     }
@@ -80,13 +78,13 @@ impl Apply<'_> {
             None => {
                 if current.as_ref().is_some_and(|row| row.details.kept.count > 0) {
                     let prefix = schema::name_in_rule(name, "");
-                    schema::delete_named_rows::<KeptMessage>(self.overlay, self.partition, namespace, &prefix);
+                    schema::delete_named_rows::<KeptMessage>(self.overlay, namespace, &prefix);
                 }
                 current.map_or(Ok(()), |row| self.abandon_session(row))?;
                 None
             }
         };
-        schema::set_named_row(self.overlay, self.partition, namespace, name, row.as_ref());
+        schema::set_named_row(self.overlay, namespace, name, row.as_ref());
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(change))
     }
@@ -137,13 +135,13 @@ impl Apply<'_> {
         if let Some(broker) = self.named_row("", &source.spec.broker)?.filter(has_sessions) {
             let name = source.id.0.to_string();
             let session = AbandonedSession { since: self.time, broker, source };
-            schema::set_named_row(self.overlay, self.partition, "", &name, Some(&session));
+            schema::set_named_row(self.overlay, "", &name, Some(&session));
         }
         Ok(())
     }
 
     pub(super) fn forget_session(&mut self, source: LogPosition) -> u32 {
-        schema::set_named_row::<AbandonedSession>(self.overlay, self.partition, "", &source.0.to_string(), None);
+        schema::set_named_row::<AbandonedSession>(self.overlay, "", &source.0.to_string(), None);
         self.emit(Effect::SourcesChanged);
         1
     }
@@ -170,7 +168,7 @@ impl Apply<'_> {
         details.caught_up_in = None;
         row.revision = self.next_log_position();
         row.error = None;
-        schema::set_named_row(self.overlay, self.partition, namespace, name, Some(&row));
+        schema::set_named_row(self.overlay, namespace, name, Some(&row));
         self.emit(Effect::SourcesChanged);
         Ok(Reply::Stored(Stored::Updated))
     }

@@ -6,7 +6,7 @@ use campanile_seam::{knob, sometimes};
 use super::STEP_BYTES;
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
-use crate::schema;
+use crate::schema::{self, InboxKey};
 
 impl Apply<'_> {
     /// Does one bounded step, and returns whether more is left.
@@ -18,7 +18,7 @@ impl Apply<'_> {
     }
 
     fn remove_expired_events(&mut self, namespace: &str) -> StoreResult<bool> {
-        let key = self.inbox_key(namespace);
+        let key = InboxKey { namespace };
         let inbox = self.inbox(namespace);
         let window = self.cached.namespaces[namespace].row.quota().window();
         let mut expired = Vec::new();
@@ -54,7 +54,7 @@ impl Apply<'_> {
     }
 
     pub(super) fn tidy_index(&mut self, namespace: &str) -> StoreResult<bool> {
-        let inbox_key = self.inbox_key(namespace);
+        let inbox_key = InboxKey { namespace };
         let inbox = self.inbox(namespace);
         let Some(from) = inbox.retired_from else { return Ok(false) };
         let mut rows_left = knob!(EventStep, EVENT_STEP);

@@ -43,7 +43,7 @@ impl Apply<'_> {
 
     /// Stores a run that is in no queue as waiting for its breaker.
     pub fn hold_for_breaker(&mut self, mut run: Run) -> StoreResult<()> {
-        let Some((key, flow)) = self.breaker_wait_queue(&run).zip(run.flow.as_deref_mut()) else { return Ok(()) };
+        let Some((key, flow)) = breaker_wait_queue(&run).zip(run.flow.as_deref_mut()) else { return Ok(()) };
         if flow.flow.is_ordered() {
             flow.is_paced = false;
             self.leave_lines(&mut run)?;
@@ -106,7 +106,7 @@ impl Apply<'_> {
             return Ok(());
         }
         self.put_breaker_state(row_key, state)?;
-        match self.breaker_wait_queue(run).filter(|_| before.probe_at.is_some() && state.probe_at.is_none()) {
+        match breaker_wait_queue(run).filter(|_| before.probe_at.is_some() && state.probe_at.is_none()) {
             Some(key) => self.arm_breaker(&key),
             None => Ok(()),
         }
@@ -115,7 +115,7 @@ impl Apply<'_> {
     /// Handles a timer of a held run: lets the runs of its key go on, or one of them while the breaker is open. Returns
     /// whether any did.
     pub(super) fn wake_breaker_queue(&mut self, woken: &Run) -> StoreResult<bool> {
-        let Some(key) = self.breaker_wait_queue(woken) else { return Ok(false) };
+        let Some(key) = breaker_wait_queue(woken) else { return Ok(false) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         if queue.bell.as_ref().is_some_and(|timer| timer.run == woken.id) {
             queue.bell = Trailing::default();
@@ -147,7 +147,7 @@ impl Apply<'_> {
 
     /// Removes a run from its breaker's wait queue, if it is in it. The caller writes the run.
     pub(super) fn leave_breaker_queue(&mut self, run: &mut Run) -> StoreResult<()> {
-        let Some(key) = self.breaker_wait_queue(run).filter(|_| run.waits_for_breaker()) else { return Ok(()) };
+        let Some(key) = breaker_wait_queue(run).filter(|_| run.waits_for_breaker()) else { return Ok(()) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         self.remove_held_run(run, &key, &mut queue)?;
         if queue.bell.is_none() { self.arm_breaker(&key) } else { Ok(()) }
@@ -180,14 +180,6 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn breaker_wait_queue(&self, run: &Run) -> Option<Vec<u8>> {
-        self.breaker_queue_key(run.flow.as_deref()?)
-    }
-
-    pub(super) fn breaker_queue_key(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        Some(schema::breaker_wait_queue_key(self.partition, &flow.namespace, &flow.flow.breaker.as_ref()?.key))
-    }
-
     /// Returns `None` if the run has no breaker, or its task has removed it since.
     fn circuit_of(&self, run: &Run) -> StoreResult<Option<Circuit>> {
         let Some((flow, own)) = run.flow.as_deref().zip(run.breaker()) else { return Ok(None) };
@@ -195,7 +187,7 @@ impl Apply<'_> {
         let Some((after, probe)) = self.effective_limit(run, numbers, |spec| Some(spec.breaker?.key))? else {
             return Ok(None);
         };
-        let row_key = schema::ttl_key(self.partition, TtlKeyKind::Breaker, &flow.namespace, &own.key);
+        let row_key = schema::ttl_key(TtlKeyKind::Breaker, &flow.namespace, &own.key);
         let state = schema::breaker_state(&self.read(), &row_key, self.time)?;
         Ok(Some(Circuit { after, probe, state, row_key }))
     }
@@ -209,3 +201,11 @@ impl Apply<'_> {
 #[cfg(test)]
 #[path = "breaker_tests.rs"]
 mod tests;
+
+pub(super) fn breaker_queue_key(flow: &RunPolicyState) -> Option<Vec<u8>> {
+    Some(schema::breaker_wait_queue_key(&flow.namespace, &flow.flow.breaker.as_ref()?.key))
+}
+
+fn breaker_wait_queue(run: &Run) -> Option<Vec<u8>> {
+    breaker_queue_key(run.flow.as_deref()?)
+}

@@ -13,21 +13,15 @@
 use campanile_model::{Admission, BlockedOn, Run, RunPolicyState};
 use campanile_seam::sometimes;
 
-use super::{MAX_ADMITTED_PER_RELEASE, has_capacity, set_gate, waiting_since};
+use super::{
+    MAX_ADMITTED_PER_RELEASE, current_wait_queue, has_capacity, permit_wait_queue, rate_wait_queue, set_gate,
+    waiting_since,
+};
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
 use crate::schema::{self};
 
 impl Apply<'_> {
-    /// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and is not
-    /// ordered.
-    pub(super) fn combined_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        let concurrency = flow.flow.concurrency.as_ref()?;
-        let rate = flow.flow.rate.as_ref()?;
-        let key = || schema::combined_wait_queue_key(self.partition, &flow.namespace, &concurrency.key, &rate.key);
-        (!concurrency.is_ordered()).then(key)
-    }
-
     /// Returns whether a run with both limits may start its next attempt now. Otherwise the run is stored as waiting.
     pub(super) fn admit_combined(&mut self, run: &mut Run, combined_key: &[u8]) -> StoreResult<bool> {
         let had_permit = run.flow.as_deref().is_some_and(|flow| flow.gate == Admission::Through);
@@ -47,7 +41,7 @@ impl Apply<'_> {
         schema::put_live_run(self.overlay, run);
         // A run whose attempt was lost still holds a permit. It releases the permit, because the next attempt needs a
         // new slot.
-        let released_key = run.flow.as_deref().filter(|_| had_permit).and_then(|flow| self.permit_wait_queue(flow));
+        let released_key = run.flow.as_deref().filter(|_| had_permit).and_then(permit_wait_queue);
         if let Some(key) = &released_key {
             let mut queue = schema::wait_queue(&self.read(), key)?;
             queue.under_way -= 1;
@@ -62,7 +56,7 @@ impl Apply<'_> {
 
     /// Advances a run's combined queue, whose head may have changed, and its rate queue.
     pub fn advance_combined_queue(&mut self, run: &Run) -> StoreResult<()> {
-        if let Some(combined_key) = run.flow.as_deref().and_then(|flow| self.combined_wait_queue(flow)) {
+        if let Some(combined_key) = run.flow.as_deref().and_then(combined_wait_queue) {
             self.promote_combined_head(&combined_key)?;
         }
         self.grant_rate_slots_for(run)
@@ -70,13 +64,13 @@ impl Apply<'_> {
 
     /// Grants the slots that are due in a run's rate queue.
     pub(super) fn grant_rate_slots_for(&mut self, run: &Run) -> StoreResult<()> {
-        let rate_key = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow));
+        let rate_key = run.flow.as_deref().and_then(rate_wait_queue);
         rate_key.map_or(Ok(()), |key| self.grant_rate_slots(&key).map(drop))
     }
 
     /// Removes a run from its combined queue and from the queue of a limit, and promotes the next head.
     pub(super) fn leave_combined_queue(&mut self, run: &Run) -> StoreResult<()> {
-        let Some(combined_key) = run.flow.as_deref().and_then(|flow| self.combined_wait_queue(flow)) else {
+        let Some(combined_key) = run.flow.as_deref().and_then(combined_wait_queue) else {
             return Ok(());
         };
         self.leave_current_wait_queue(run)?;
@@ -88,7 +82,7 @@ impl Apply<'_> {
     /// Starts a run for which a permit is free, if it also gets a rate slot. Otherwise the run waits for a slot, and
     /// leaves the permit to others.
     pub(super) fn on_permit_available(&mut self, run: Run) -> StoreResult<()> {
-        let Some(rate_key) = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow)) else { return Ok(()) };
+        let Some(rate_key) = run.flow.as_deref().and_then(rate_wait_queue) else { return Ok(()) };
         let has_slot = run.flow.as_deref().is_some_and(|flow| flow.is_paced);
         let within_deadline = run.expires_at().is_none_or(|at| at > self.time);
         if has_slot || (within_deadline && self.try_take_rate_slot(&run, true, true)?.is_none()) {
@@ -119,7 +113,7 @@ impl Apply<'_> {
         let since = waiting_since(&run);
         set_gate(&mut run, Admission::Both { since, lacks: blocked_on });
         schema::put_live_run(self.overlay, &run);
-        if let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) {
+        if let Some(key) = run.flow.as_deref().and_then(current_wait_queue) {
             let queue = schema::wait_queue(&self.read(), &key)?;
             self.insert_waiting_run(&run, &key, queue)?;
         }
@@ -128,7 +122,7 @@ impl Apply<'_> {
 
     /// Returns whether a permit is free and no other run waits for it.
     pub(super) fn is_permit_available(&self, run: &Run) -> StoreResult<bool> {
-        let Some(key) = run.flow.as_deref().and_then(|flow| self.permit_wait_queue(flow)) else { return Ok(true) };
+        let Some(key) = run.flow.as_deref().and_then(permit_wait_queue) else { return Ok(true) };
         let queue = schema::wait_queue(&self.read(), &key)?;
         let limit = self.concurrency_limit_of(run)?;
         // A run whose limit was removed bypasses the wait queue.
@@ -137,7 +131,7 @@ impl Apply<'_> {
 
     /// Returns whether a run's rate queue is empty, or no rate applies to the run any more.
     fn can_bypass_rate_queue(&self, run: &Run) -> StoreResult<bool> {
-        let Some(key) = run.flow.as_deref().and_then(|flow| self.rate_wait_queue(flow)) else { return Ok(true) };
+        let Some(key) = run.flow.as_deref().and_then(rate_wait_queue) else { return Ok(true) };
         Ok(schema::wait_queue(&self.read(), &key)?.waiting == 0 || self.rate_limit_of(run)?.is_none())
     }
 
@@ -163,7 +157,7 @@ impl Apply<'_> {
         let Some(flow) = run.flow.as_mut() else { return Ok(()) };
         flow.gate = Admission::Through;
         flow.is_paced = true;
-        let Some(key) = self.permit_wait_queue(flow) else { return Ok(()) };
+        let Some(key) = permit_wait_queue(flow) else { return Ok(()) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         queue.under_way += 1;
         schema::put_wait_queue(self.overlay, &key, &queue);
@@ -171,7 +165,7 @@ impl Apply<'_> {
     }
 
     fn leave_current_wait_queue(&mut self, run: &Run) -> StoreResult<()> {
-        let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(()) };
+        let Some(key) = run.flow.as_deref().and_then(current_wait_queue) else { return Ok(()) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         self.remove_run_and_wakeup(run, &key, &mut queue)
     }
@@ -180,3 +174,12 @@ impl Apply<'_> {
 #[cfg(test)]
 #[path = "combined_tests.rs"]
 mod tests;
+
+/// Returns the key of the combined queue for a run's two keys. `None` unless the run has both limits and is not
+/// ordered.
+pub(super) fn combined_wait_queue(flow: &RunPolicyState) -> Option<Vec<u8>> {
+    let concurrency = flow.flow.concurrency.as_ref()?;
+    let rate = flow.flow.rate.as_ref()?;
+    let key = || schema::combined_wait_queue_key(&flow.namespace, &concurrency.key, &rate.key);
+    (!concurrency.is_ordered()).then(key)
+}

@@ -76,7 +76,7 @@ impl Apply<'_> {
     ) -> ApplyResult<Option<RunReply>> {
         let Some(dedup) = dedup else { return Ok(None) };
         let Some((row, holder)) = self.dedup_holder(&task.namespace, dedup, due_at)? else { return Ok(None) };
-        let key = self.dedup_key(&task.namespace, dedup);
+        let key = dedup_key(&task.namespace, dedup);
         if dedup.mode == DedupMode::Replace
             && let Some(run) = schema::live_run(&self.read(), holder.run)?
             && run.state == RunState::Pending
@@ -120,10 +120,10 @@ impl Apply<'_> {
             let lateness = Millis(row.fingerprint as u64);
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
-        let mut row = schema::idempotency(&self.read(), &self.dedup_key(namespace, dedup))?.filter(is_taken);
+        let mut row = schema::idempotency(&self.read(), &dedup_key(namespace, dedup))?.filter(is_taken);
         // A key from below level 20 has no owner, and holds for all tasks until it expires.
         if let Some((_, plain)) = dedup.key.rsplit_once(OWNER_END).filter(|_| row.is_none()) {
-            let key = schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, plain);
+            let key = schema::ttl_key(TtlKeyKind::Dedup, namespace, plain);
             row = schema::idempotency(&self.read(), &key)?.filter(is_taken);
         }
         let Some(row) = row else { return Ok(None) };
@@ -142,7 +142,7 @@ impl Apply<'_> {
         due_at: Timestamp,
     ) -> StoreResult<()> {
         let Some(dedup) = dedup else { return Ok(()) };
-        let key = self.dedup_key(namespace, dedup);
+        let key = dedup_key(namespace, dedup);
         if dedup.mode == DedupMode::Replace {
             self.mark_replaced(&key, started.run)?;
         }
@@ -166,16 +166,12 @@ impl Apply<'_> {
 
     /// Like [`Self::free_dedup_key`], for a run that may have been removed.
     pub fn free_key_of(&mut self, run: RunId, namespace: &str, key: &str) -> StoreResult<()> {
-        let key = schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, key);
+        let key = schema::ttl_key(TtlKeyKind::Dedup, namespace, key);
         let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run);
         match schema::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
             Some(row) => self.put_expiring_key(key, &IdempotencyRow { expires_at: self.time, ..row }),
             None => Ok(()),
         }
-    }
-
-    fn dedup_key(&self, namespace: &str, dedup: &Dedup) -> Vec<u8> {
-        schema::ttl_key(self.partition, TtlKeyKind::Dedup, namespace, &dedup.key)
     }
 
     /// Builds the row of a dedup key. It stays for a whole `ttl` from now, because other occurrences with the key may
@@ -211,4 +207,8 @@ impl Apply<'_> {
         }
         Ok(())
     }
+}
+
+fn dedup_key(namespace: &str, dedup: &Dedup) -> Vec<u8> {
+    schema::ttl_key(TtlKeyKind::Dedup, namespace, &dedup.key)
 }

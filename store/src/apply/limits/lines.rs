@@ -6,7 +6,7 @@
 
 use campanile_model::{Admission, FairnessBucket, Millis, Rule, Run, RunId, RunState};
 
-use super::{MAX_ADMITTED_PER_ENTRY, MAX_ADMITTED_PER_RELEASE, set_gate};
+use super::{MAX_ADMITTED_PER_ENTRY, MAX_ADMITTED_PER_RELEASE, concurrency_queue_key, current_wait_queue, set_gate};
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
 use crate::schema;
@@ -41,7 +41,7 @@ impl Apply<'_> {
         if flow.lines.fair.is_some() || flow.is_paced || flow.gate != Admission::Outside {
             return Ok(true);
         }
-        let key = self.concurrency_queue_key(&flow.namespace, &line);
+        let key = concurrency_queue_key(&flow.namespace, &line);
         flow.lines.fair = Some(line);
         self.enter_line(run, &key, 1, Admission::Behind { since: self.time })
     }
@@ -51,7 +51,7 @@ impl Apply<'_> {
     pub fn admit_to_queue(&mut self, run: &mut Run) -> StoreResult<bool> {
         let line = burst_line(run).filter(|_| self.level().has(Rule::TurnsAtLimits));
         if let Some((line, flow)) = line.zip(run.flow.as_deref_mut()).filter(|(_, flow)| flow.lines.burst.is_none()) {
-            let key = self.concurrency_queue_key(&flow.namespace, &line);
+            let key = concurrency_queue_key(&flow.namespace, &line);
             flow.lines.burst = Some(line);
             let burst = self.burst_of(run)?;
             if !self.enter_line(run, &key, burst, Admission::Backlogged { since: self.time })? {
@@ -61,7 +61,7 @@ impl Apply<'_> {
         if let Some(flow) = run.flow.as_deref_mut()
             && let Some(line) = flow.lines.fair.take()
         {
-            self.free_line(self.concurrency_queue_key(&flow.namespace, &line))?;
+            self.free_line(concurrency_queue_key(&flow.namespace, &line))?;
         }
         Ok(true)
     }
@@ -86,10 +86,10 @@ impl Apply<'_> {
     pub fn leave_lines(&mut self, run: &mut Run) -> StoreResult<()> {
         let turn = run.turn();
         let Some(flow) = run.flow.as_deref_mut() else { return Ok(()) };
-        let waits_in = self.current_wait_queue(flow);
+        let waits_in = current_wait_queue(flow);
         let lines = std::mem::take(&mut *flow.lines);
         for line in lines.fair.into_iter().chain(lines.burst) {
-            let key = self.concurrency_queue_key(&flow.namespace, &line);
+            let key = concurrency_queue_key(&flow.namespace, &line);
             if waits_in.as_ref() != Some(&key) {
                 self.free_line(key)?;
                 continue;

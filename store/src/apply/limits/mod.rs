@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use campanile_model::{
-    Admission, BlockedOn, Code, Concurrency, Partition, Rule, Run, RunId, RunPolicy, RunPolicyState, RunState,
-    TaskSpec, TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
+    Admission, BlockedOn, Code, Concurrency, Rule, Run, RunId, RunPolicy, RunPolicyState, RunState, TaskSpec,
+    TaskState, Timestamp, Token, WaitQueue, effective_wait_start, limits,
 };
 use campanile_seam::{knob, probe_fill, sometimes};
 
@@ -33,6 +33,8 @@ use crate::engine::Read;
 use crate::error::StoreResult;
 use crate::lookups;
 use crate::schema::{self, Subspace, TtlKeyKind};
+use breaker::breaker_queue_key;
+use combined::combined_wait_queue;
 
 /// The most runs that releasing a permit admits: one for that permit, and one more in case the limit was raised.
 const MAX_ADMITTED_PER_RELEASE: u32 = 2;
@@ -52,24 +54,19 @@ pub(super) type LowerPriorityHeads = BTreeMap<Vec<u8>, Heads>;
 type Heads = BTreeMap<i8, (RunId, Timestamp)>;
 
 /// Rebuilds the cache from the rows of all wait queues.
-pub(super) fn load(read: &dyn Read, partition: Partition) -> StoreResult<LowerPriorityHeads> {
+pub(super) fn load(read: &dyn Read) -> StoreResult<LowerPriorityHeads> {
     let mut heads = LowerPriorityHeads::new();
     let mut previous = Vec::new();
-    schema::visit_first_rows(
-        read,
-        schema::subspace_prefix(partition, Subspace::WaitQueueEntry),
-        1,
-        |(mut prefix, _)| {
-            let (priority, run) = decode_wait_position(&prefix)?;
-            prefix.truncate(prefix.len() - schema::WAIT_ENTRY_SUFFIX_BYTES);
-            if previous == prefix {
-                let since = waiting_since(&schema::required_live_run(read, run)?);
-                heads.entry(prefix.clone()).or_default().insert(priority, (run, since));
-            }
-            previous = prefix;
-            Ok(())
-        },
-    )?;
+    schema::visit_first_rows(read, schema::subspace_prefix(Subspace::WaitQueueEntry), 1, |(mut prefix, _)| {
+        let (priority, run) = decode_wait_position(&prefix)?;
+        prefix.truncate(prefix.len() - schema::WAIT_ENTRY_SUFFIX_BYTES);
+        if previous == prefix {
+            let since = waiting_since(&schema::required_live_run(read, run)?);
+            heads.entry(prefix.clone()).or_default().insert(priority, (run, since));
+        }
+        previous = prefix;
+        Ok(())
+    })?;
     Ok(heads)
 }
 
@@ -81,13 +78,13 @@ impl Apply<'_> {
             return Ok(false);
         }
         let Some(flow) = run.flow.as_deref() else { return Ok(true) };
-        if let Some(combined_key) = self.combined_wait_queue(flow).filter(|_| !flow.is_paced) {
+        if let Some(combined_key) = combined_wait_queue(flow).filter(|_| !flow.is_paced) {
             return self.admit_combined(run, &combined_key);
         }
         let namespace = flow.namespace.clone();
         let concurrency = flow.flow.concurrency.clone();
         if let Some(concurrency) = concurrency.filter(|_| flow.gate != Admission::Through) {
-            let key = self.concurrency_queue_key(&namespace, &concurrency.key);
+            let key = concurrency_queue_key(&namespace, &concurrency.key);
             let mut queue = schema::wait_queue(&self.read(), &key)?;
             let limit = self.concurrency_limit_of(run)?;
             let has_permit = has_capacity(&queue, limit);
@@ -129,7 +126,7 @@ impl Apply<'_> {
         let gate = std::mem::take(&mut flow.gate);
         let (Some(concurrency), false) = (&flow.flow.concurrency, gate == Admission::Outside) else { return Ok(()) };
         let position = (flow.flow.priority, turn);
-        let key = self.concurrency_queue_key(&flow.namespace, &concurrency.key);
+        let key = concurrency_queue_key(&flow.namespace, &concurrency.key);
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         if let Admission::InLine { .. } = gate {
             self.remove_waiting_run(&key, position, &mut queue)?;
@@ -193,7 +190,7 @@ impl Apply<'_> {
             self.emit(Effect::LimitRaised);
         }
         let Some(concurrency) = current.or(before) else { return Ok(()) };
-        let key = self.concurrency_queue_key(&task.namespace, &concurrency.key);
+        let key = concurrency_queue_key(&task.namespace, &concurrency.key);
         self.admitted_in_entry +=
             self.admit_waiting_runs(&key, limit.min(MAX_ADMITTED_PER_ENTRY.saturating_sub(self.admitted_in_entry)))?;
         Ok(())
@@ -222,7 +219,7 @@ impl Apply<'_> {
         let Some((flow, concurrency)) = flow.and_then(|flow| Some((flow, flow.flow.concurrency.as_ref()?))) else {
             return Ok(false);
         };
-        let key = self.concurrency_queue_key(&flow.namespace, &concurrency.key);
+        let key = concurrency_queue_key(&flow.namespace, &concurrency.key);
         let position = (flow.flow.priority, run.turn());
         if self.concurrency_limit_of(&run)?.is_none() {
             // The runs ahead of it may still have to wait.
@@ -233,37 +230,6 @@ impl Apply<'_> {
         let admitted = self.admit_waiting_runs(&key, MAX_ADMITTED_PER_ENTRY.saturating_sub(self.admitted_in_entry))?;
         self.admitted_in_entry += admitted;
         Ok(admitted > 0)
-    }
-
-    fn concurrency_queue_key(&self, namespace: &str, key: &str) -> Vec<u8> {
-        schema::subspace_key(self.partition, Subspace::WaitQueue, namespace, key)
-    }
-
-    /// Returns the key of the wait queue that a run is in. The combined queue does not count.
-    fn current_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        match flow.gate {
-            Admission::Outside
-            | Admission::Through
-            | Admission::Replaced { .. }
-            | Admission::Both { lacks: BlockedOn::Turn, .. } => None,
-            Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => self.permit_wait_queue(flow),
-            Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => {
-                self.rate_wait_queue(flow)
-            }
-            Admission::Held { .. } => self.breaker_queue_key(flow),
-            Admission::Behind { .. } => Some(self.concurrency_queue_key(&flow.namespace, flow.lines.fair.as_ref()?)),
-            Admission::Backlogged { .. } => {
-                Some(self.concurrency_queue_key(&flow.namespace, flow.lines.burst.as_ref()?))
-            }
-        }
-    }
-
-    fn permit_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        Some(self.concurrency_queue_key(&flow.namespace, &flow.flow.concurrency.as_ref()?.key))
-    }
-
-    fn rate_wait_queue(&self, flow: &RunPolicyState) -> Option<Vec<u8>> {
-        Some(schema::rate_wait_queue_key(self.partition, &flow.namespace, &flow.flow.rate.as_ref()?.key))
     }
 
     /// Makes a run pending in a wait queue, and arms its deadline. The caller writes the run.
@@ -379,7 +345,7 @@ impl Apply<'_> {
         self.remove_waiting_run(key, position, &mut queue)?;
         // A run with both limits may have joined this queue at an older level. It must hold no permit until it has a
         // rate slot.
-        let has_both = run.flow.as_deref().is_some_and(|flow| self.combined_wait_queue(flow).is_some());
+        let has_both = run.flow.as_deref().is_some_and(|flow| combined_wait_queue(flow).is_some());
         queue.under_way += u64::from(!has_both);
         schema::put_wait_queue(self.overlay, key, &queue);
         set_gate(&mut run, if has_both { Admission::Outside } else { Admission::Through });
@@ -393,8 +359,8 @@ impl Apply<'_> {
         if let Some(flow) = run.flow.as_deref().filter(|flow| !flow.flow.is_ordered()) {
             let gate = flow.gate;
             let position = (flow.flow.priority, run.turn());
-            let combined_key = self.combined_wait_queue(flow).filter(|_| run.blocked_on().is_some());
-            let queue_keys = self.current_wait_queue(flow).into_iter().chain(combined_key);
+            let combined_key = combined_wait_queue(flow).filter(|_| run.blocked_on().is_some());
+            let queue_keys = current_wait_queue(flow).into_iter().chain(combined_key);
             if let Some(flow) = run.flow.as_mut() {
                 flow.flow.priority = priority;
             }
@@ -424,7 +390,7 @@ impl Apply<'_> {
         let dedup = flow.dedup.as_ref().map(|dedup| (TtlKeyKind::Dedup, "dedup", &dedup.key));
         let rate = flow.rate.as_ref().map(|rate| (TtlKeyKind::Rate, "rate_limit", &rate.key));
         for (kind, field, key) in dedup.into_iter().chain(rate) {
-            let row_key = schema::ttl_key(self.partition, kind, namespace, key);
+            let row_key = schema::ttl_key(kind, namespace, key);
             let is_new = schema::idempotency(&self.read(), &row_key)?.is_none();
             let used = *used.count_mut(kind);
             if is_new && used >= limit {
@@ -482,3 +448,32 @@ fn decode_wait_position(key: &[u8]) -> StoreResult<WaitPosition> {
 
 #[cfg(test)]
 mod tests;
+
+fn concurrency_queue_key(namespace: &str, key: &str) -> Vec<u8> {
+    schema::subspace_key(Subspace::WaitQueue, namespace, key)
+}
+
+fn rate_wait_queue(flow: &RunPolicyState) -> Option<Vec<u8>> {
+    Some(schema::rate_wait_queue_key(&flow.namespace, &flow.flow.rate.as_ref()?.key))
+}
+
+fn permit_wait_queue(flow: &RunPolicyState) -> Option<Vec<u8>> {
+    Some(concurrency_queue_key(&flow.namespace, &flow.flow.concurrency.as_ref()?.key))
+}
+
+/// Returns the key of the wait queue that a run is in. The combined queue does not count.
+fn current_wait_queue(flow: &RunPolicyState) -> Option<Vec<u8>> {
+    match flow.gate {
+        Admission::Outside
+        | Admission::Through
+        | Admission::Replaced { .. }
+        | Admission::Both { lacks: BlockedOn::Turn, .. } => None,
+        Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => permit_wait_queue(flow),
+        Admission::Slowed { .. } | Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => {
+            rate_wait_queue(flow)
+        }
+        Admission::Held { .. } => breaker_queue_key(flow),
+        Admission::Behind { .. } => Some(concurrency_queue_key(&flow.namespace, flow.lines.fair.as_ref()?)),
+        Admission::Backlogged { .. } => Some(concurrency_queue_key(&flow.namespace, flow.lines.burst.as_ref()?)),
+    }
+}

@@ -15,7 +15,7 @@ use campanile_model::{
 };
 use campanile_seam::sometimes;
 
-use super::MAX_ADMITTED_PER_ENTRY;
+use super::{MAX_ADMITTED_PER_ENTRY, current_wait_queue};
 use crate::apply::context::Apply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
@@ -33,7 +33,7 @@ impl Apply<'_> {
     pub(super) fn admit_by_rate(&mut self, run: &mut Run) -> StoreResult<bool> {
         let Some(flow) = run.flow.as_deref().filter(|flow| !flow.is_paced) else { return Ok(true) };
         let Some(limit) = &flow.flow.rate else { return Ok(true) };
-        let key = schema::rate_wait_queue_key(self.partition, &flow.namespace, &limit.key);
+        let key = schema::rate_wait_queue_key(&flow.namespace, &limit.key);
         let priority = flow.flow.priority;
         let queue = schema::wait_queue(&self.read(), &key)?;
         // A run whose rate limit was removed bypasses the wait queue.
@@ -57,7 +57,7 @@ impl Apply<'_> {
 
     /// Handles the expiry of a rate queue's timer, or a changed rate. Returns whether any run advanced.
     pub(super) fn wake_rate_queue(&mut self, run: Run) -> StoreResult<bool> {
-        let Some(key) = run.flow.as_deref().and_then(|flow| self.current_wait_queue(flow)) else { return Ok(false) };
+        let Some(key) = run.flow.as_deref().and_then(current_wait_queue) else { return Ok(false) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         if queue.bell.as_ref().is_some_and(|timer| timer.run == run.id) {
             // If the leader's clock was ahead of log time, the timer is armed again below.
@@ -76,7 +76,7 @@ impl Apply<'_> {
     /// Removes a run from its rate queue before its slot is due. The caller writes the run.
     pub(super) fn leave_rate_queue(&mut self, run: &Run) -> StoreResult<()> {
         let Some(flow) = run.flow.as_deref() else { return Ok(()) };
-        let Some(key) = self.current_wait_queue(flow) else { return Ok(()) };
+        let Some(key) = current_wait_queue(flow) else { return Ok(()) };
         let mut queue = schema::wait_queue(&self.read(), &key)?;
         let owns_timer = queue.bell.as_ref().is_some_and(|timer| timer.run == run.id);
         self.remove_run_and_wakeup(run, &key, &mut queue)?;
@@ -94,7 +94,7 @@ impl Apply<'_> {
         let current = task.flow.as_ref().and_then(|flow| flow.rate.as_ref()).map(|limit| limit.rate);
         if current.is_none_or(|current| current.interval_nanos() < before.rate.interval_nanos()) {
             self.emit(Effect::LimitRaised);
-            self.grant_rate_slots(&schema::rate_wait_queue_key(self.partition, &task.namespace, &before.key))?;
+            self.grant_rate_slots(&schema::rate_wait_queue_key(&task.namespace, &before.key))?;
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ impl Apply<'_> {
     pub(super) fn rate_limit_of(&self, run: &Run) -> StoreResult<Option<(Vec<u8>, Rate)>> {
         let Some(flow) = run.flow.as_deref() else { return Ok(None) };
         let Some(limit) = &flow.flow.rate else { return Ok(None) };
-        let row_key = schema::ttl_key(self.partition, TtlKeyKind::Rate, &flow.namespace, &limit.key);
+        let row_key = schema::ttl_key(TtlKeyKind::Rate, &flow.namespace, &limit.key);
         let rate =
             self.effective_limit(run, |flow| Some(flow.rate.as_ref()?.rate), |spec| Some(spec.rate_limit?.key))?;
         Ok(rate.map(|rate| (row_key, rate)))

@@ -464,7 +464,7 @@ proptest! {
             let runs = live.iter().filter(|run| run.state == RunState::Running).map(|run| run.id);
             prop_assert_eq!(runs.collect::<BTreeSet<RunId>>(), running.clone());
             prop_assert_eq!(live.len(), running.len() + queue.len());
-            let reloaded = super::load(m.view().read(), Partition::FIRST).unwrap();
+            let reloaded = super::load(m.view().read()).unwrap();
             prop_assert_eq!(&reloaded, &m.applier.pending_batch().unwrap().cached.wait_queue_heads);
         }
     }

@@ -41,9 +41,9 @@ impl Repair {
 
     fn step(&mut self, change: impl FnOnce(&mut Apply<'_>) -> ApplyResult<()>) -> StoreResult<()> {
         self.index += 1;
-        let PendingBatch { database, recent, cached, overlay, effects, .. } = self.applier.pending_batch()?;
+        let PendingBatch { recent, cached, overlay, effects, .. } = self.applier.pending_batch()?;
         cached.globals.time = self.time;
-        let mut apply = Apply::new(recent, database.partition, overlay, cached, effects, self.index, self.time);
+        let mut apply = Apply::new(recent, overlay, cached, effects, self.index, self.time);
         change(&mut apply).map_err(|error| match error {
             ApplyError::Failed(error) => error,
             ApplyError::Rejected(rejection) => StoreError::Corrupt(rejection.message),

@@ -98,7 +98,7 @@ impl Repair {
             }
         }
         loader.finish(view.index())?;
-        let store = Store::open(target.clone(), damaged.partition())?;
+        let store = Store::open(target.clone())?;
         Self::new(&store, view.index()).remove_references(&mut loss)?;
         store.flush()?;
         drop(store);
@@ -108,7 +108,6 @@ impl Repair {
     }
 
     fn remove_references(&mut self, loss: &mut Loss) -> StoreResult<()> {
-        let partition = self.store.partition();
         let mut task_of_lost = BTreeMap::new();
         self.each(schema::TASKS, &[], |apply, _, task: TaskState| {
             apply.replace_lost_definitions(&task)?;
@@ -129,9 +128,9 @@ impl Repair {
             Ok(())
         })?;
         let indexes = [
-            (schema::RUN_INDEX, schema::indexed_run_prefix(partition)),
-            (schema::FAILURES, schema::failure_prefix(partition)),
-            (schema::NAMES, schema::subspace_prefix(partition, Subspace::DeadLetter)),
+            (schema::RUN_INDEX, schema::indexed_run_prefix()),
+            (schema::FAILURES, schema::failure_prefix()),
+            (schema::NAMES, schema::subspace_prefix(Subspace::DeadLetter)),
         ];
         for (family, prefix) in indexes {
             self.each_raw(family, &prefix, |apply, (key, value)| {
@@ -173,7 +172,7 @@ impl Repair {
             let payload = schema::run_blob(&apply.read(), run, RunBlob::Payload)?;
             if has_own { visit(apply, run, payload) } else { Ok(()) }
         };
-        let jobs = schema::delayed_job_prefix(self.store.partition());
+        let jobs = schema::delayed_job_prefix();
         self.each(schema::DELAYED, &jobs, |apply, _, job: DelayedJob| visit(apply, job.id, job.own_payload))?;
         self.each_run(schema::LIVE, |apply, run| visit(apply, run.id, run.own_payload))?;
         self.each_run(schema::RUNS, |apply, run| visit(apply, run.id, run.own_payload))

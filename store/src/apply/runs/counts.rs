@@ -25,13 +25,13 @@ impl Apply<'_> {
     }
 
     pub fn job_counts(&self, namespace: &str) -> StoreResult<JobCounts> {
-        schema::job_counts(&self.read(), self.partition, namespace)
+        schema::job_counts(&self.read(), namespace)
     }
 
     pub fn update_job_counts(&mut self, namespace: &str, update: impl FnOnce(&mut JobCounts)) -> StoreResult<()> {
         let mut counts = self.job_counts(namespace)?;
         update(&mut counts);
-        schema::put_job_counts(self.overlay, self.partition, namespace, counts);
+        schema::put_job_counts(self.overlay, namespace, counts);
         Ok(())
     }
 }

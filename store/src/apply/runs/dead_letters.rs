@@ -114,7 +114,7 @@ impl Apply<'_> {
 
     fn dead_letter_queue_key(&self, run: &Run, namespace: &str) -> Option<Vec<u8>> {
         let queue = dead_letters::queue_of(run, self.cached.globals.level)?;
-        Some(self.queue_key(namespace, queue))
+        Some(schema::queue_key(namespace, queue))
     }
 
     /// Returns whether a finished run is failed work that stays, whatever its task's retention says.

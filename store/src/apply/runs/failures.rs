@@ -63,7 +63,7 @@ impl Apply<'_> {
             {
                 break;
             }
-            let oldest = schema::failures(&self.read(), self.partition, namespace, failed_since).next();
+            let oldest = schema::failures(&self.read(), namespace, failed_since).next();
             let Some(oldest) = oldest.transpose()? else { break };
             sometimes!(DeadLetterEvicted);
             let run = schema::required_finished_run(&self.read(), oldest)?;
@@ -97,7 +97,7 @@ impl Apply<'_> {
 
     /// Forgets the counts and the failures of a namespace that is deleted. Its runs are removed later, with their tasks.
     pub fn delete_namespace_failures(&mut self, namespace: &str) -> StoreResult<()> {
-        schema::delete_namespace_failures(self.overlay, self.partition, namespace);
+        schema::delete_namespace_failures(self.overlay, namespace);
         self.update_job_counts(namespace, |counts| *counts = JobCounts::default())
     }
 }

@@ -37,10 +37,8 @@ impl Apply<'_> {
         let mut counts = match self.cached.namespaces[namespace].run_counts {
             Some(counts) if counts.minute == minute => counts,
             earlier => {
-                earlier
-                    .iter()
-                    .for_each(|counts| schema::put_minute_counts(self.overlay, self.partition, namespace, counts));
-                schema::minute_counts(&self.read(), self.partition, namespace, minute)?
+                earlier.iter().for_each(|counts| schema::put_minute_counts(self.overlay, namespace, counts));
+                schema::minute_counts(&self.read(), namespace, minute)?
             }
         };
         let count = &mut counts.counts[schema::state_number(run.state)];
@@ -68,7 +66,7 @@ impl Apply<'_> {
     /// Has the leader index the finished runs of a cluster that has just reached level 16, if there are any.
     pub fn start_indexing(&mut self) -> StoreResult<()> {
         if self.read().scan(schema::RUNS, Bound::Unbounded, Bound::Unbounded, false).next().transpose()?.is_some() {
-            schema::set_index_cursor(self.overlay, self.partition, Some(RunId::default()));
+            schema::set_index_cursor(self.overlay, Some(RunId::default()));
             self.emit(Effect::BackgroundWork);
         }
         Ok(())
@@ -77,11 +75,11 @@ impl Apply<'_> {
     /// Adds the next runs to the first index that is incomplete, and replies with their number. Indexing a run again
     /// changes nothing.
     pub fn index_runs(&mut self, max_runs: u32) -> ApplyResult {
-        if let Some(after) = schema::index_cursor(&self.read(), self.partition)? {
+        if let Some(after) = schema::index_cursor(&self.read())? {
             self.index_finished_runs(after, max_runs)
-        } else if let Some(after) = schema::approvals_cursor(&self.read(), self.partition)? {
+        } else if let Some(after) = schema::approvals_cursor(&self.read())? {
             self.index_approvals(after, max_runs)
-        } else if let Some(after) = schema::run_sets_cursor(&self.read(), self.partition)? {
+        } else if let Some(after) = schema::run_sets_cursor(&self.read())? {
             self.fill_sets(after, max_runs)
         } else {
             Ok(Reply::Lines { done: 0 })
@@ -101,7 +99,7 @@ impl Apply<'_> {
             schema::put_indexed_run(self.overlay, run, &task.namespace);
         }
         let after = runs.last().filter(|_| runs.len() == max_runs as usize).map(|run| run.id);
-        schema::set_index_cursor(self.overlay, self.partition, after);
+        schema::set_index_cursor(self.overlay, after);
         Ok(Reply::Lines { done: runs.len() as u32 })
     }
 }

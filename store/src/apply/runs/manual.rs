@@ -167,7 +167,7 @@ impl Apply<'_> {
 
     /// Returns whether a limit or its task's `overlap` lets another run start when this one ends.
     pub fn keeps_others_waiting(&self, run: &Run, task: &TaskState) -> bool {
-        let queue = run.work.as_ref().map(|work| self.queue_key(&task.namespace, &work.route.queue));
+        let queue = run.work.as_ref().map(|work| schema::queue_key(&task.namespace, &work.route.queue));
         let settings = queue.and_then(|queue| self.queue_settings(&queue));
         // The parts of a fan-out hold their own permits.
         let has_key = run.shards().is_none() && run.flow.as_ref().is_some_and(|flow| flow.flow.concurrency.is_some());

@@ -1,7 +1,7 @@
 //! Triggers a run's successors and creates its callback after the run has ended.
 //!
 //! Ending a run only marks it and arms a timer. A separate entry then starts the follow-up work, exactly once. This
-//! keeps ending many runs cheap, and leaves room for successors in other partitions.
+//! keeps ending many runs cheap.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -64,7 +64,7 @@ impl Apply<'_> {
                 let successor_payload = EndedRun { payload, ..ended.clone() }.to_json(self.level());
                 let task_name = TaskName { namespace: task.namespace.clone(), name: name.clone() };
                 // Two fields may name the same task.
-                let Some(successor) = schema::find_task(&self.read(), self.partition, &task_name)? else {
+                let Some(successor) = schema::find_task(&self.read(), &task_name)? else {
                     if missing.replace(name) != Some(name) && self.level().has(Rule::FollowUpsStay) {
                         self.keep_missing_successor(&run, task_name, successor_payload)?;
                     }
@@ -190,7 +190,7 @@ impl Apply<'_> {
         let mut seen = BTreeSet::new();
         while let Some((field, name)) = to_visit.pop_front() {
             let task_name = TaskName { namespace: put.task.namespace.clone(), name: name.clone() };
-            let next = schema::find_task(&self.read(), self.partition, &task_name)?;
+            let next = schema::find_task(&self.read(), &task_name)?;
             let is_itself = next.as_ref().map_or(name == put.task.name, |next| Some(next.id) == current);
             if is_itself {
                 let message = format!("successors form a cycle: task {name:?} would trigger itself forever");

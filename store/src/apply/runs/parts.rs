@@ -20,7 +20,7 @@ use crate::chains::part_name;
 use crate::effect::Effect;
 use crate::error::StoreResult;
 use crate::lookups;
-use crate::schema::{self, RunBlob, Subspace};
+use crate::schema::{self, RunBlob};
 
 /// A catch-up policy under which a part fires however overdue it is.
 pub(super) const ALWAYS_CATCH_UP: CatchUp =
@@ -342,7 +342,7 @@ impl Apply<'_> {
             return Ok(Err(self.error_text(AttemptError::TooManyWorkersToScan { count: worker_count })));
         }
         let selectors = || spec.target.labels().into_iter().chain([&broadcast.labels]);
-        let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
+        let prefix = schema::worker_key(namespace, "");
         let read = self.read();
         let mut found = Vec::new();
         let mut absent = Vec::new();
@@ -387,7 +387,7 @@ impl Apply<'_> {
     }
 
     fn is_absent(&self, task: &TaskState, worker: &str) -> StoreResult<bool> {
-        let key = schema::subspace_key(self.partition, Subspace::Worker, &task.namespace, worker);
+        let key = schema::worker_key(&task.namespace, worker);
         let known = schema::worker(&self.read(), &key)?.zip(task.route.as_ref());
         Ok(known.is_none_or(|(row, route)| !self.is_worker_available(&route.queue, worker, &row)))
     }

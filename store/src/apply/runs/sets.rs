@@ -42,7 +42,7 @@ impl Apply<'_> {
     /// Has the leader add the runs that exist to the sets, if there are any.
     pub fn start_filling_sets(&mut self) -> StoreResult<()> {
         if !self.next_run_ids(RunId::default(), 1)?.is_empty() {
-            schema::set_run_sets_cursor(self.overlay, self.partition, Some(RunId::default()));
+            schema::set_run_sets_cursor(self.overlay, Some(RunId::default()));
             self.emit(Effect::BackgroundWork);
         }
         Ok(())
@@ -51,7 +51,7 @@ impl Apply<'_> {
     /// Discards the sets after a repair has changed runs behind their back.
     pub fn refill_sets(&mut self) -> ApplyResult<()> {
         if self.level().has(Rule::RunSets) {
-            schema::delete_run_sets(self.overlay, self.partition);
+            schema::delete_run_sets(self.overlay);
             self.start_filling_sets()?;
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Apply<'_> {
             }
         }
         let after = ids.last().copied().filter(|_| ids.len() == max_runs as usize);
-        schema::set_run_sets_cursor(self.overlay, self.partition, after);
+        schema::set_run_sets_cursor(self.overlay, after);
         Ok(Reply::Lines { done: ids.len() as u32 })
     }
 
@@ -77,7 +77,7 @@ impl Apply<'_> {
         let mut ids = Vec::new();
         for family in [schema::DELAYED, schema::LIVE, schema::RUNS] {
             let later = RunId(after.0 + 1)..RunId(u64::MAX);
-            for id in lookups::run_ids(&read, self.partition, family, later, false).take(max) {
+            for id in lookups::run_ids(&read, family, later, false).take(max) {
                 ids.push(id?);
             }
         }

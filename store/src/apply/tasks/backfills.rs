@@ -88,7 +88,7 @@ impl Apply<'_> {
     }
 
     fn check_may_backfill(&self, task: &TaskState) -> ApplyResult<()> {
-        let running = schema::backfill_timers(&self.read(), self.partition, Some(&task.namespace))?;
+        let running = schema::backfill_timers(&self.read(), Some(&task.namespace))?;
         if running.iter().any(|timer| timer.task == task.id) {
             let id = task.history.backfills;
             return reject(

@@ -13,13 +13,9 @@ use crate::error::StoreResult;
 use crate::schema::{self, CalendarKey};
 
 impl Apply<'_> {
-    fn calendar_key<'k>(&self, namespace: &'k str, name: &'k str) -> CalendarKey<'k> {
-        CalendarKey { partition: self.partition, namespace, name }
-    }
-
     pub fn put_calendar(&mut self, namespace: &str, name: &str, spec: &CalendarSpec) -> ApplyResult {
         self.check_namespace_open(namespace)?;
-        let key = self.calendar_key(namespace, name);
+        let key = CalendarKey { namespace, name };
         let version = match schema::calendar(&self.read(), key)? {
             Some(current) if current.spec == *spec => return Ok(Reply::Lines { done: 0 }),
             Some(current) => current.version + 1,
@@ -45,7 +41,7 @@ impl Apply<'_> {
 
     pub fn delete_calendar(&mut self, namespace: &str, name: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
-        let key = self.calendar_key(namespace, name);
+        let key = CalendarKey { namespace, name };
         if schema::calendar(&self.read(), key)?.is_none() {
             return reject(Code::CalendarNotFound, format!("there is no calendar {name:?}"));
         }
@@ -69,7 +65,7 @@ impl Apply<'_> {
         if revision == LogPosition::default() {
             return Ok(true);
         }
-        let change = schema::calendar_change(&self.read(), self.partition, namespace)?;
+        let change = schema::calendar_change(&self.read(), namespace)?;
         Ok(change.is_some_and(|change| change.revision == revision))
     }
 
@@ -84,7 +80,7 @@ impl Apply<'_> {
         if !self.has_calendar_revision(namespace, revision)? {
             return Ok(Reply::Lines { done: 0 });
         }
-        let key = self.calendar_key(namespace, calendar);
+        let key = CalendarKey { namespace, name: calendar };
         schema::set_rearm_cursor(self.overlay, key, after);
         self.fire(items)
     }
@@ -92,7 +88,7 @@ impl Apply<'_> {
     /// Records whether a task uses the calendars that one of its definitions names.
     pub fn set_calendar_user(&mut self, task: &TaskState, spec: &TaskSpec, is_user: bool) {
         for name in spec.calendars() {
-            let key = self.calendar_key(&task.namespace, name);
+            let key = CalendarKey { namespace: &task.namespace, name };
             schema::set_calendar_user(self.overlay, key, task.id, is_user);
         }
     }
@@ -100,7 +96,7 @@ impl Apply<'_> {
     /// Records that a task no longer uses the calendars of its current version.
     pub fn release_calendars(&mut self, task: &TaskState) -> StoreResult<()> {
         let may_use_any = self.level().has(Rule::CalendarsAndEvents) && !task.one_shot && task.period.is_none();
-        if may_use_any && schema::calendar_change(&self.read(), self.partition, &task.namespace)?.is_some() {
+        if may_use_any && schema::calendar_change(&self.read(), &task.namespace)?.is_some() {
             let spec = schema::required_spec(&self.read(), task.id, task.version)?;
             self.set_calendar_user(task, &spec, false);
         }

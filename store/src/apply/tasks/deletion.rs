@@ -70,7 +70,7 @@ impl Apply<'_> {
 
     /// Returns the task with this name or id, for a command that would create it otherwise.
     pub fn task_to_replace(&self, name: &TaskName) -> ApplyResult<Option<TaskState>> {
-        match schema::find_any_task(&self.read(), self.partition, name)? {
+        match schema::find_any_task(&self.read(), name)? {
             Some(task) if task.status != TaskStatus::Deleted => Ok(Some(task)),
             // Only a deletion in progress leaves the name to a deleted task.
             Some(task) if task.name == name.name => {

@@ -93,21 +93,21 @@ impl Apply<'_> {
         if !self.level().has(Rule::TaskHistory) || overdue <= previous_entry {
             return Ok(());
         }
-        let mut outages = schema::outages(&self.read(), self.partition)?;
+        let mut outages = schema::outages(&self.read())?;
         // A leader without a majority may have appended entries in the middle of an outage.
         let continued = outages.0.last().copied().filter(|(_, until)| previous_entry.since(*until) < OUTAGE_MIN);
         let from = continued.map_or(previous_entry, |(from, _)| from);
         if self.has_due_task(from.max(self.cached.globals.timers_trimmed_until), overdue)? {
             outages.0.pop_if(|_| continued.is_some());
             push_bounded(&mut outages.0, (from, self.time), limits::OUTAGES_KEPT);
-            schema::put_outages(self.overlay, self.partition, &outages);
+            schema::put_outages(self.overlay, &outages);
         }
         Ok(())
     }
 
     /// Returns whether a task's timer between two instants has not been handled.
     fn has_due_task(&self, from: Timestamp, until: Timestamp) -> StoreResult<bool> {
-        let [lower, upper] = [from, until].map(|at| schema::instant_prefix(self.partition, at));
+        let [lower, upper] = [from, until].map(schema::instant_prefix);
         let read = self.read();
         for row in read.scan(schema::TIME, Bound::Included(&lower), Bound::Excluded(&upper), false).take(OUTAGE_TIMERS)
         {

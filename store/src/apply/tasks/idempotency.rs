@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 use campanile_model::{
-    Code, ContentKey, Idempotency, IdempotencyRow, JobOptions, Millis, Partition, Reply, Rule, Timestamp, limits,
+    Code, ContentKey, Idempotency, IdempotencyRow, JobOptions, Millis, Reply, Rule, Timestamp, limits,
 };
 use campanile_seam::{knob, planted, sometimes};
 
@@ -25,10 +25,10 @@ pub(crate) struct RunKeyCounts {
 }
 
 impl RunKeyCounts {
-    pub fn load(read: &dyn Read, partition: Partition, namespace: &str) -> StoreResult<Self> {
+    pub fn load(read: &dyn Read, namespace: &str) -> StoreResult<Self> {
         let mut counts = Self::default();
         for kind in TtlKeyKind::ALL {
-            let prefix = schema::ttl_key(partition, kind, namespace, "");
+            let prefix = schema::ttl_key(kind, namespace, "");
             let end = schema::prefix_end(&prefix);
             let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             for row in read.scan(schema::IDEM, Bound::Included(&prefix), upper, false) {
@@ -62,7 +62,7 @@ impl Apply<'_> {
     pub fn stored_reply(&mut self, namespace: &str, idempotency: Option<&Idempotency>) -> ApplyResult<Option<Reply>> {
         let Some(Idempotency { key, fingerprint }) = idempotency else { return Ok(None) };
         let limit = knob!(IdempotencyKeys, legacy::idempotency_keys(self.level()));
-        let stored = schema::idempotency(&self.read(), &schema::namespaced_key(self.partition, namespace, key))?;
+        let stored = schema::idempotency(&self.read(), &schema::namespaced_key(namespace, key))?;
         match stored {
             Some(row) if self.is_key_in_use(&row)? && !planted!(IdempotencyForgotten) => {
                 if row.fingerprint != *fingerprint {
@@ -135,7 +135,7 @@ impl Apply<'_> {
                 let Some(row) = schema::idempotency(&self.read(), &key)? else { return Ok(None) };
                 Ok(self.is_key_in_use(&row)?.then_some(row))
             };
-            if let Some(row) = unexpired(schema::content_key(self.partition, namespace, content_key.key))? {
+            if let Some(row) = unexpired(schema::content_key(namespace, content_key.key))? {
                 if row.fingerprint != content_key.task {
                     return reject(
                         Code::IdempotencyMismatch,
@@ -144,7 +144,7 @@ impl Apply<'_> {
                 }
                 return Ok(Some(self.repeat(row.reply)));
             }
-            let earlier = unexpired(schema::namespaced_key(self.partition, namespace, &position.key))?;
+            let earlier = unexpired(schema::namespaced_key(namespace, &position.key))?;
             if earlier.is_some_and(|row| row.has_content_key || row.fingerprint != position.fingerprint) {
                 return reject(
                     Code::IdempotencyMismatch,
@@ -180,11 +180,11 @@ impl Apply<'_> {
         row.has_content_key = content_key.is_some();
         if let Some(content_key) = content_key {
             self.put_expiring_key(
-                schema::content_key(self.partition, namespace, content_key.key),
+                schema::content_key(namespace, content_key.key),
                 &IdempotencyRow { fingerprint: content_key.task, ..row.clone() },
             )?;
         }
-        let row_key = schema::namespaced_key(self.partition, namespace, key);
+        let row_key = schema::namespaced_key(namespace, key);
         let long_key = is_long(ttl).then(|| schema::expiry_key(expires_at, &row_key));
         self.put_expiring_key(row_key, &row)?;
         if let Some(key) = long_key {
@@ -321,7 +321,7 @@ mod tests {
         let counts = |m: &mut Machine| {
             let cached = &m.applier.pending_batch().unwrap().cached.namespaces["default"];
             let counts = (cached.run_keys, cached.row.counts.idempotency_keys);
-            assert_eq!(RunKeyCounts::load(m.view().read(), Partition::FIRST, "default").unwrap(), counts.0);
+            assert_eq!(RunKeyCounts::load(m.view().read(), "default").unwrap(), counts.0);
             counts
         };
         assert_eq!(counts(&mut m), (RunKeyCounts { rates: 1, dedups: 1, contents: 0, breakers: 0 }, 3));

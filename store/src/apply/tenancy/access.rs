@@ -123,7 +123,7 @@ impl Apply<'_> {
         self.add_task_name_to_audit(&mut row)?;
         self.add_token_creator(&mut row.by)?;
         let position = self.next_log_position();
-        let key = schema::audit_key(self.partition, self.time, position);
+        let key = schema::audit_key(self.time, position);
         self.access_counts_mut().rows += 1;
         let bucket = row.by.audit_bucket();
         self.overlay.put(schema::NAMES, schema::audit_index_key(bucket, &key), Vec::new());
@@ -150,7 +150,7 @@ impl Apply<'_> {
     /// All revoked tokens count as having one creator, or each token that revokes itself would get its own bucket.
     fn add_token_creator(&self, by: &mut Actor) -> StoreResult<()> {
         let Some(name) = by.name.strip_prefix("token:") else { return Ok(()) };
-        let creator = match schema::token(&self.read(), &self.token_key(name))? {
+        let creator = match schema::token(&self.read(), &token_key(name))? {
             Some(token) => token.maker().map(str::to_owned),
             None => Some("token:".to_owned()),
         };
@@ -184,8 +184,8 @@ impl Apply<'_> {
     pub fn trim_audit(&mut self, before: Timestamp, max_kept: u64, max_rows: u32) -> ApplyResult {
         let (fullest, max_kept) = self.fullest_audit_bucket(max_kept);
         let prefix = match fullest {
-            Some(bucket) => schema::audit_bucket_key(self.partition, Subspace::AuditIndex, bucket),
-            None => schema::subspace_prefix(self.partition, Subspace::Audit).to_vec(),
+            Some(bucket) => schema::audit_bucket_key(Subspace::AuditIndex, bucket),
+            None => schema::subspace_prefix(Subspace::Audit).to_vec(),
         };
         let mut to_remove = Vec::new();
         let mut trimmed_until = std::mem::take(&mut self.cached.audit_trimmed_until);
@@ -253,16 +253,12 @@ impl Apply<'_> {
     /// Reads all tokens with their keys.
     fn tokens(&self) -> StoreResult<Vec<(Vec<u8>, AccessToken)>> {
         let read = self.read();
-        let rows = schema::scan_names(&read, &schema::subspace_prefix(self.partition, Subspace::Token));
+        let rows = schema::scan_names(&read, &schema::subspace_prefix(Subspace::Token));
         rows.map(|row| row.map_err(StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?)))).collect()
     }
 
-    fn token_key(&self, name: &str) -> Vec<u8> {
-        schema::subspace_key(self.partition, Subspace::Token, "", name)
-    }
-
     pub fn create_token(&mut self, name: &str, token: &AccessToken) -> ApplyResult {
-        let key = self.token_key(name);
+        let key = token_key(name);
         if schema::token(&self.read(), &key)?.is_some() {
             return reject(
                 Code::TokenExists,
@@ -297,7 +293,7 @@ impl Apply<'_> {
     /// Returns the keys of the tokens that have expired.
     fn expired_tokens(&self) -> StoreResult<Vec<Vec<u8>>> {
         let mut expired = Vec::new();
-        for row in schema::scan_names(&self.read(), &schema::subspace_prefix(self.partition, Subspace::Token)) {
+        for row in schema::scan_names(&self.read(), &schema::subspace_prefix(Subspace::Token)) {
             let (key, value) = row?;
             if schema::decode::<AccessToken>(&value)?.expires_at.is_some_and(|at| at <= self.time) {
                 expired.push(key);
@@ -307,7 +303,7 @@ impl Apply<'_> {
     }
 
     pub fn revoke_token(&mut self, name: &str) -> ApplyResult {
-        let key = self.token_key(name);
+        let key = token_key(name);
         if schema::token(&self.read(), &key)?.is_none() {
             return reject(Code::TokenNotFound, format!("there is no token {name:?}"));
         }
@@ -318,7 +314,7 @@ impl Apply<'_> {
     }
 
     pub fn replace_file_token(&mut self, name: &str, retired: SecretHash, current: SecretHash) -> ApplyResult {
-        let mut row = schema::token_replacement(&self.read(), self.partition, name)?
+        let mut row = schema::token_replacement(&self.read(), name)?
             .unwrap_or(Replacement { retired: Vec::new(), current: retired });
         for hash in [row.current, retired] {
             if hash != current && !row.retired.contains(&hash) {
@@ -332,14 +328,14 @@ impl Apply<'_> {
             );
             return reject(Code::LimitExceeded, message);
         }
-        schema::put_token_replacement(self.overlay, self.partition, name, &Replacement { current, ..row });
+        schema::put_token_replacement(self.overlay, name, &Replacement { current, ..row });
         Ok(Reply::Done)
     }
 
     pub fn use_tokens(&mut self, names: &[String]) -> ApplyResult {
         let mut done = 0;
         for name in names {
-            let key = self.token_key(name);
+            let key = token_key(name);
             if let Some(token) = schema::token(&self.read(), &key)? {
                 schema::put_token(self.overlay, key, &AccessToken { used_at: Some(self.time), ..token });
                 done += 1;
@@ -356,8 +352,8 @@ impl Apply<'_> {
         expected: Option<&String>,
     ) -> ApplyResult {
         self.check_namespace_open(namespace)?;
-        let key = schema::subspace_key(self.partition, Subspace::Secret, namespace, name);
-        let prefix = schema::subspace_key(self.partition, Subspace::Secret, namespace, "");
+        let key = schema::subspace_key(Subspace::Secret, namespace, name);
+        let prefix = schema::subspace_key(Subspace::Secret, namespace, "");
         let existing = schema::secret(&self.read(), &key)?;
         if expected.is_some() && existing.as_ref().map(|existing| &existing.value) != expected {
             return Ok(Reply::Done);
@@ -397,7 +393,7 @@ impl Apply<'_> {
 
     pub fn delete_secret(&mut self, namespace: &str, name: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
-        let key = schema::subspace_key(self.partition, Subspace::Secret, namespace, name);
+        let key = schema::subspace_key(Subspace::Secret, namespace, name);
         if schema::secret(&self.read(), &key)?.is_none() {
             return reject(Code::SecretNotFound, format!("there is no secret {name:?}"));
         }
@@ -407,7 +403,7 @@ impl Apply<'_> {
 
     /// Deletes the secrets of a deleted namespace.
     pub fn delete_namespace_secrets(&mut self, namespace: &str) -> StoreResult<()> {
-        let prefix = schema::subspace_key(self.partition, Subspace::Secret, namespace, "");
+        let prefix = schema::subspace_key(Subspace::Secret, namespace, "");
         let secret_keys: Vec<Vec<u8>> = {
             let read = self.read();
             schema::scan_names(&read, &prefix).map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?
@@ -416,23 +412,19 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn role_key(&self, name: &str) -> Vec<u8> {
-        schema::subspace_key(self.partition, Subspace::Role, "", name)
-    }
-
     fn role(&self, name: &str) -> StoreResult<Option<Role>> {
-        schema::role(&self.read(), &self.role_key(name))
+        schema::role(&self.read(), &role_key(name))
     }
 
     pub fn put_role(&mut self, name: &str, role: &Role) -> ApplyResult {
-        let prefix = schema::subspace_prefix(self.partition, Subspace::Role);
+        let prefix = schema::subspace_prefix(Subspace::Role);
         if self.role(name)?.is_none() && schema::scan_names(&self.read(), &prefix).count() >= limits::ROLES {
             return reject(
                 Code::LimitExceeded,
                 format!("the limit of {} roles is reached; delete one first", limits::ROLES),
             );
         }
-        let key = self.role_key(name);
+        let key = role_key(name);
         schema::put_role(self.overlay, key, role);
         Ok(Reply::Done)
     }
@@ -450,7 +442,7 @@ impl Apply<'_> {
                 );
             }
         }
-        let key = self.role_key(name);
+        let key = role_key(name);
         self.overlay.delete(schema::NAMES, key);
         Ok(Reply::Done)
     }
@@ -471,3 +463,11 @@ impl Apply<'_> {
 #[cfg(test)]
 #[path = "access_tests.rs"]
 mod tests;
+
+fn token_key(name: &str) -> Vec<u8> {
+    schema::subspace_key(Subspace::Token, "", name)
+}
+
+fn role_key(name: &str) -> Vec<u8> {
+    schema::subspace_key(Subspace::Role, "", name)
+}

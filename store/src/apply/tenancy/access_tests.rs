@@ -179,7 +179,7 @@ fn rows_from_before_buckets_count_as_one_bucket() {
     let batch = m.applier.pending_batch().unwrap();
     let row = AuditRow { by: Actor { name: "token:old".into(), ..Actor::default() }, count: 1, ..AuditRow::default() };
     for position in 0..9 {
-        let key = crate::schema::audit_key(Partition::FIRST, at(0), LogPosition::new(Partition::FIRST, 1, position));
+        let key = crate::schema::audit_key(at(0), LogPosition::new(1, position));
         crate::schema::put_audit(&mut batch.overlay, key, &row);
     }
     batch.cached.access.rows = 9;

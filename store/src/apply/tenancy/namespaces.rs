@@ -169,21 +169,21 @@ impl Apply<'_> {
         self.remove_namespace_grants(name)?;
         self.delete_namespace_secrets(name)?;
         if self.level().has(Rule::CalendarsAndEvents) {
-            schema::delete_namespace_calendars(self.overlay, self.partition, name);
-            schema::delete_minute_counts(self.overlay, self.partition, name);
+            schema::delete_namespace_calendars(self.overlay, name);
+            schema::delete_minute_counts(self.overlay, name);
             self.delete_namespace_events(name)?;
         }
         if self.level().has(Rule::KeptFailures) {
             self.delete_namespace_failures(name)?;
         }
         self.cached.namespaces.remove(name);
-        schema::delete_namespace(self.overlay, self.partition, name);
+        schema::delete_namespace(self.overlay, name);
         Ok(Reply::Namespace(NamespaceChange::Deleted))
     }
 
     /// Deletes up to `max_keys` of a namespace's idempotency, dedup and rate keys. Returns whether none is left.
     fn delete_namespace_keys(&mut self, name: &str, max_keys: u32) -> ApplyResult<bool> {
-        let prefix = schema::namespaced_key(self.partition, name, "");
+        let prefix = schema::namespaced_key(name, "");
         let end = schema::prefix_end(&prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let read = self.read();

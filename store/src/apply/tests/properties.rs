@@ -166,7 +166,7 @@ impl HistoryChecker {
 fn all_tasks(view: &View) -> Vec<TaskState> {
     // Ids are log positions and an entry here allocates only a few, so the test can enumerate them.
     (1..=view.index())
-        .flat_map(|index| (0..8).map(move |position| TaskId::at(LogPosition::new(Partition::FIRST, index, position))))
+        .flat_map(|index| (0..8).map(move |position| TaskId::at(LogPosition::new(index, position))))
         .filter_map(|id| view.task(id).unwrap())
         .collect()
 }
@@ -565,13 +565,13 @@ pub fn run_history(steps: &[Step]) -> (Machine, Vec<(u64, Entry)>) {
 /// Replays a log on a new disk with `chunk` entries per commit. With `reopen`, reopens the store before each chunk.
 fn replay(log: &[(u64, Entry)], chunk: usize, reopen: bool) -> Vec<String> {
     let disk = MemDisk::new();
-    let mut store = Store::open(disk.attach(), Partition::FIRST).unwrap();
+    let mut store = Store::open(disk.attach()).unwrap();
     let mut applier = store.applier();
     for entries in log.chunks(chunk) {
         if reopen {
             // The disk can be open only once at a time.
             drop((applier, store));
-            store = Store::open(disk.attach(), Partition::FIRST).unwrap();
+            store = Store::open(disk.attach()).unwrap();
             applier = store.applier();
         }
         for (index, entry) in entries {
@@ -632,42 +632,20 @@ proptest! {
     }
 }
 
-/// Two partitions that apply the same commands share no id and no key.
 #[test]
-fn ids_and_keys_of_two_partitions_cannot_collide() {
-    let mut first = Machine::new();
-    let every = first.create("every", recurring(), next(60));
-    first.fire(every, next(120));
-    first.run(Command::CreateNamespace { namespace: "other".into() });
+fn every_key_starts_with_the_partition() {
+    let mut m = Machine::new();
+    let every = m.create("every", recurring(), next(60));
+    m.fire(every, next(120));
+    m.run(Command::CreateNamespace { namespace: "other".into() });
     let key = Idempotency { key: "again".into(), fingerprint: 5 };
-    first.run(Command::TriggerTask(TriggerTask { task: named("every"), idempotency: Some(key) }));
-    let other = Store::open(MemDisk::new().attach(), Partition(7)).unwrap();
-    let mut applier = other.applier();
-    for (index, entry) in &first.log {
-        // Commands that name a task by id refer to the first partition, so only the number of replies is checked.
-        let replies = applier.apply(*index, entry).unwrap();
-        assert_eq!(replies.len(), entry.commands.len());
-    }
-    applier.commit(first.index, b"mark").unwrap();
-    let keys = |view: &View| -> BTreeSet<(&'static str, Vec<u8>)> {
-        let families = crate::schema::FAMILIES.into_iter();
-        let rows = families.flat_map(|family| {
-            let rows = view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false);
-            rows.map(|row| (family.name, row.unwrap().0)).collect::<Vec<_>>()
-        });
-        rows.collect()
-    };
-    let first_keys = keys(&first.view());
-    let other_keys = keys(&other.view());
-    assert!(first_keys.len() > 10 && first_keys.is_disjoint(&other_keys));
-    assert!(first_keys.iter().all(|(_, key)| key[0] == 0) && other_keys.iter().all(|(_, key)| key[0] == 7));
-    let other_task = other.view().find_task(&named("every")).unwrap().unwrap();
-    assert_eq!(
-        (other_task.id.place().partition(), other_task.id.place().index()),
-        (Partition(7), every.place().index())
-    );
-    assert_ne!(other_task.id, every);
-    assert_eq!(other.view().check_integrity().unwrap(), Vec::<String>::new());
+    m.run(Command::TriggerTask(TriggerTask { task: named("every"), idempotency: Some(key) }));
+    let view = m.view();
+    let families = crate::schema::FAMILIES.into_iter();
+    let rows = families.flat_map(|family| view.read().scan(family, Bound::Unbounded, Bound::Unbounded, false));
+    let keys: Vec<_> = rows.map(|row| row.unwrap().0).collect();
+    assert!(keys.len() > 10);
+    assert!(keys.iter().all(|key| key[0] == 0));
 }
 
 /// The applier must receive every entry once, in order.

@@ -22,7 +22,7 @@ impl Apply<'_> {
     /// late copy of a request undoes neither.
     pub fn report_machine(&mut self, worker: &WorkerName, report: &MachineReport) -> ApplyResult {
         self.check_namespace_open(&worker.namespace)?;
-        let stored = schema::worker(&self.read(), &self.worker_key(worker))?;
+        let stored = schema::worker(&self.read(), &schema::worker_key(&worker.namespace, &worker.name))?;
         let machine = stored.as_ref().and_then(|row| row.machine.as_deref());
         let is_stale = match machine.filter(|machine| machine.report.instance == report.instance) {
             Some(own) => own.report.signs_off,

@@ -21,8 +21,8 @@ impl Apply<'_> {
         };
         let namespace = worker.namespace.as_str();
         let holder = worker.name.as_str();
-        if schema::suspect_run(&self.read(), self.partition, namespace, holder)?.is_none() {
-            schema::set_suspect_run(self.overlay, self.partition, namespace, holder, Some(run.id));
+        if schema::suspect_run(&self.read(), namespace, holder)?.is_none() {
+            schema::set_suspect_run(self.overlay, namespace, holder, Some(run.id));
             return Ok(Some(run));
         }
         self.free_lease_slot(&worker.namespace, queue);
@@ -35,8 +35,8 @@ impl Apply<'_> {
         let Some((work, lease)) = run.work.as_ref().zip(run.lease()).filter(|_| run.attempt > 2) else { return Ok(()) };
         let namespace = work.route.namespace.as_str();
         let holder = lease.worker.as_str();
-        if schema::suspect_run(&self.read(), self.partition, namespace, holder)? == Some(run.id) {
-            schema::set_suspect_run(self.overlay, self.partition, namespace, holder, None);
+        if schema::suspect_run(&self.read(), namespace, holder)? == Some(run.id) {
+            schema::set_suspect_run(self.overlay, namespace, holder, None);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use campanile_model::{EXCLUDED_HANDLERS_LABEL, QueueBinding, Run, WorkerName, li
 
 use crate::apply::context::Apply;
 use crate::error::StoreResult;
-use crate::schema::{self, Subspace};
+use crate::schema;
 
 /// The most sets of handlers that a run excludes.
 const MAX_EXCLUDED: usize = 8;
@@ -16,14 +16,14 @@ const MAX_SELECTORS: usize = 4 * limits::QUEUE_LABELS;
 
 impl Apply<'_> {
     pub(super) fn has_room_for_exclusion(&self, route: &QueueBinding) -> bool {
-        let queue = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
+        let queue = self.cached.queues.get(&schema::queue_key(&route.namespace, &route.queue));
         let selectors = queue.iter().flat_map(|queue| queue.row.selectors()).filter(|selector| selector.waiting > 0);
         selectors.count() < MAX_SELECTORS
     }
 
     /// Keeps the run from workers with the same handlers as this one. Returns whether it could.
     pub(super) fn exclude_handlers(&self, run: &mut Run, worker: &WorkerName) -> StoreResult<bool> {
-        let key = schema::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name);
+        let key = schema::worker_key(&worker.namespace, &worker.name);
         let row = schema::worker(&self.read(), &key)?;
         let handlers = row.as_ref().and_then(|row| row.about.handlers());
         let (Some(handlers), Some(work)) = (handlers, &mut run.work) else { return Ok(false) };

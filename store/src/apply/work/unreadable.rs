@@ -12,7 +12,7 @@ use campanile_model::{
 use crate::apply::context::Apply;
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::schema::{self, Subspace};
+use crate::schema;
 
 /// How long refusals last: a fraction of the time since the first, and at least a minimum.
 const MIN_ROUND: Millis = Millis::from_secs(15);
@@ -30,7 +30,7 @@ impl Apply<'_> {
         if self.cached.workers.get(namespace).is_some_and(|count| *count > limits::BROADCAST_WORKERS) {
             return Ok(None);
         }
-        let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
+        let prefix = schema::worker_key(namespace, "");
         let mut live = Vec::new();
         for row in schema::scan_names(&self.read(), &prefix) {
             let (key, row) = row?;

@@ -12,7 +12,7 @@ use campanile_seam::sometimes;
 use crate::apply::context::Apply;
 use crate::apply::runs::parts::NODE_REGISTRATION_DELAY;
 use crate::error::StoreResult;
-use crate::schema::{self, Subspace};
+use crate::schema;
 
 impl Apply<'_> {
     /// Requeues a run that its node refused, for the eligible nodes that have not refused it, and returns `None`. If
@@ -48,7 +48,7 @@ impl Apply<'_> {
         let is_new =
             self.queue_created_at(route).is_some_and(|at| at.saturating_add(NODE_REGISTRATION_DELAY) > self.time);
         for node in self.cached.nodes.values().filter(|node| !refused.contains(&node.id)) {
-            let key = schema::subspace_key(self.partition, Subspace::Worker, &route.namespace, &node_worker(node.id));
+            let key = schema::worker_key(&route.namespace, &node_worker(node.id));
             let is_eligible = |row: WorkerState| {
                 let about = &row.about;
                 row.is_present(self.time)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use campanile_model::codec::{Marked, Trailing};
 use campanile_model::{
-    AboutWorker, ClaimRow, Code, LeasedRun, Millis, Partition, Reply, WorkerName, WorkerOrder, WorkerState, limits,
+    AboutWorker, ClaimRow, Code, LeasedRun, Millis, Reply, WorkerName, WorkerOrder, WorkerState, limits,
     parse_node_worker,
 };
 use campanile_seam::{knob, sometimes};
@@ -20,13 +20,9 @@ use crate::schema::{self, Subspace};
 const TOUCH_INTERVAL: Millis = Millis::from_secs(5);
 
 impl Apply<'_> {
-    pub(super) fn worker_key(&self, worker: &WorkerName) -> Vec<u8> {
-        schema::subspace_key(self.partition, Subspace::Worker, &worker.namespace, &worker.name)
-    }
-
     /// Returns the worker's row marked as seen now, or a new row for an unknown worker. The caller writes it.
     pub fn touch_worker(&mut self, worker: &WorkerName) -> ApplyResult<WorkerState> {
-        let stored = schema::worker(&self.read(), &self.worker_key(worker))?;
+        let stored = schema::worker(&self.read(), &schema::worker_key(&worker.namespace, &worker.name))?;
         self.touch_worker_row(worker, stored)
     }
 
@@ -108,7 +104,7 @@ impl Apply<'_> {
     /// Whether the worker is suspect (silent for `weak_after`) while it still holds leases. Its next claim gets at most
     /// one run.
     pub fn is_suspect_with_leases(&self, worker: &WorkerName) -> StoreResult<bool> {
-        let key = self.worker_key(worker);
+        let key = schema::worker_key(&worker.namespace, &worker.name);
         let stored = schema::worker(&self.read(), &key)?;
         let Some(row) = stored.filter(|row| row.is_weak(self.time)) else { return Ok(false) };
         for slot in 0..row.claims.len() {
@@ -125,13 +121,13 @@ impl Apply<'_> {
     }
 
     pub fn put_worker(&mut self, worker: &WorkerName, row: &WorkerState) {
-        let key = self.worker_key(worker);
+        let key = schema::worker_key(&worker.namespace, &worker.name);
         schema::put_worker(self.overlay, key, row);
     }
 
     /// Marks the worker as seen, but writes its row only if the stored time is old enough.
     pub fn touch_worker_if_stale(&mut self, worker: &WorkerName) -> ApplyResult<()> {
-        let stored = schema::worker(&self.read(), &self.worker_key(worker))?;
+        let stored = schema::worker(&self.read(), &schema::worker_key(&worker.namespace, &worker.name))?;
         // Write more often if `weak_after` is short, so that an active worker never looks suspect.
         let refresh_at =
             |stored: WorkerState| stored.heard_at.saturating_add(TOUCH_INTERVAL.min(Millis(stored.weak_after().0 / 3)));
@@ -145,7 +141,9 @@ impl Apply<'_> {
     /// Returns the stored claim with this id, if there is one.
     pub fn stored_claim(&self, worker: &WorkerName, row: &WorkerState, id: &str) -> StoreResult<Option<ClaimRow>> {
         let slot = claim_slot(row, id);
-        slot.map_or(Ok(None), |slot| schema::claim(&self.read(), &self.worker_key(worker), slot as u8))
+        slot.map_or(Ok(None), |slot| {
+            schema::claim(&self.read(), &schema::worker_key(&worker.namespace, &worker.name), slot as u8)
+        })
     }
 
     /// Stores a claim in place of the one with the same id, or else of the oldest. A claim without an id is never
@@ -162,13 +160,14 @@ impl Apply<'_> {
             slot
         });
         let runs = runs.iter().map(|claimed| (claimed.run, claimed.token)).collect();
-        let key = self.worker_key(worker);
+        let key = schema::worker_key(&worker.namespace, &worker.name);
         let since = Trailing(Some(Box::new(self.time)));
         schema::put_claim(self.overlay, &key, slot as u8, &ClaimRow { runs, since });
     }
 
     pub fn handle_touch_workers(&mut self, workers: &[(WorkerName, AboutWorker)]) -> ApplyResult {
-        let keys: Vec<Vec<u8>> = workers.iter().map(|(worker, _)| self.worker_key(worker)).collect();
+        let keys: Vec<Vec<u8>> =
+            workers.iter().map(|(worker, _)| schema::worker_key(&worker.namespace, &worker.name)).collect();
         let rows = schema::workers(self.base, &keys)?;
         let mut done = 0;
         for ((worker, about), (key, row)) in workers.iter().zip(keys.into_iter().zip(rows)) {
@@ -192,7 +191,7 @@ impl Apply<'_> {
 
     fn existing_worker(&self, worker: &WorkerName) -> ApplyResult<WorkerState> {
         self.check_namespace(&worker.namespace)?;
-        match schema::worker(&self.read(), &self.worker_key(worker))? {
+        match schema::worker(&self.read(), &schema::worker_key(&worker.namespace, &worker.name))? {
             Some(stored) => Ok(stored),
             None => reject(Code::WorkerNotFound, format!("no worker {:?} was seen in the last day", worker.name)),
         }
@@ -205,7 +204,7 @@ impl Apply<'_> {
                 format!("worker {:?} is alive; stop it, and forget it once it is lost or signed off", worker.name);
             return reject(Code::InvalidField, message);
         }
-        self.delete_worker(&worker.namespace, self.worker_key(worker));
+        self.delete_worker(&worker.namespace, schema::worker_key(&worker.namespace, &worker.name));
         self.emit(Effect::WorkerModeChanged { worker: worker.clone() });
         Ok(Reply::Done)
     }
@@ -228,7 +227,7 @@ impl Apply<'_> {
     pub fn expire_workers(&mut self, workers: &[WorkerName]) -> ApplyResult {
         let mut done = 0;
         for worker in workers {
-            let key = self.worker_key(worker);
+            let key = schema::worker_key(&worker.namespace, &worker.name);
             let row = schema::worker(&self.read(), &key)?;
             if row.is_some_and(|row| {
                 row.has_expired(knob!(WorkerForgotten, limits::WORKER_FORGOTTEN_AFTER), self.time, self.level())
@@ -253,7 +252,7 @@ impl Apply<'_> {
 
     /// Deletes up to `max` workers of a namespace that is being deleted. Returns whether none is left.
     pub fn delete_namespace_workers(&mut self, namespace: &str, max: u32) -> StoreResult<bool> {
-        let prefix = schema::subspace_key(self.partition, Subspace::Worker, namespace, "");
+        let prefix = schema::worker_key(namespace, "");
         let worker_keys: Vec<Vec<u8>> = {
             let read = self.read();
             let rows = schema::scan_names(&read, &prefix).take(max as usize);
@@ -270,9 +269,9 @@ fn claim_slot(row: &WorkerState, id: &str) -> Option<usize> {
 }
 
 /// Counts the workers of each namespace.
-pub(crate) fn count_by_namespace(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<String, u64>> {
+pub(crate) fn count_by_namespace(read: &dyn Read) -> StoreResult<BTreeMap<String, u64>> {
     let mut counts = BTreeMap::new();
-    for row in schema::scan_names(read, &schema::subspace_prefix(partition, Subspace::Worker)) {
+    for row in schema::scan_names(read, &schema::subspace_prefix(Subspace::Worker)) {
         let (key, _) = row?;
         let corrupt = || crate::StoreError::Corrupt(format!("malformed key {key:02x?} in column family names"));
         let (namespace, _) = schema::parse_subspace_key(&key).ok_or_else(corrupt)?;
@@ -319,7 +318,7 @@ mod tests {
         m.claim(claim_of("w", Some("1"), 1));
         let claims = |m: &Machine| {
             let view = m.view();
-            let rows = schema::scan_names(view.read(), &schema::subspace_prefix(Partition::FIRST, Subspace::Claim));
+            let rows = schema::scan_names(view.read(), &schema::subspace_prefix(Subspace::Claim));
             rows.count()
         };
         assert_eq!(claims(&m), 1);

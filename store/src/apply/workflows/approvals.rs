@@ -13,7 +13,7 @@ impl Apply<'_> {
     /// Has the leader visit the live runs of a cluster that has just reached level 17, if there are any.
     pub fn start_indexing_approvals(&mut self) -> StoreResult<()> {
         if !self.live_run_ids(RunId::default(), 1)?.is_empty() {
-            schema::set_approvals_cursor(self.overlay, self.partition, Some(RunId::default()));
+            schema::set_approvals_cursor(self.overlay, Some(RunId::default()));
             self.emit(Effect::BackgroundWork);
         }
         Ok(())
@@ -40,7 +40,7 @@ impl Apply<'_> {
                 break;
             }
         }
-        schema::set_approvals_cursor(self.overlay, self.partition, last.filter(|_| rows >= max_rows));
+        schema::set_approvals_cursor(self.overlay, last.filter(|_| rows >= max_rows));
         Ok(Reply::Lines { done })
     }
 }

@@ -50,7 +50,7 @@ impl Apply<'_> {
         let mut seen = BTreeSet::new();
         while let Some((field, first, name)) = to_visit.pop_front().filter(|_| seen.len() < MAX_TASKS_VISITED) {
             let task = TaskName { namespace: put.task.namespace.clone(), name };
-            let next = schema::find_task(&self.read(), self.partition, &task)?;
+            let next = schema::find_task(&self.read(), &task)?;
             if next.as_ref().map_or(task.name == put.task.name, |next| Some(next.id) == current) {
                 let through = if first == task.name { String::new() } else { format!(" through task {first:?}") };
                 let message = format!("tasks form a cycle: task {:?} would trigger itself{through}", task.name);

@@ -85,7 +85,7 @@ impl Apply<'_> {
             if !seen.insert(name.clone()) {
                 continue;
             }
-            let task = schema::find_task(&read, self.partition, &TaskName { namespace: namespace.to_owned(), name })?;
+            let task = schema::find_task(&read, &TaskName { namespace: namespace.to_owned(), name })?;
             let Some(task) = task.filter(|task| task.flow.as_ref().is_some_and(|flow| flow.is_workflow)) else {
                 continue;
             };
@@ -196,7 +196,7 @@ impl Driver<'_, '_> {
         let namespace = Some(self.run.context.namespace.as_str());
         let may_be_late = self.has(Rule::StepsAwaitSources)
             && (self.run.evaluating.contains(key.step)
-                || !schema::named_rows::<SourceRow>(&self.apply.read(), self.apply.partition, namespace)?.is_empty());
+                || !schema::named_rows::<SourceRow>(&self.apply.read(), namespace)?.is_empty());
         if !may_be_late {
             return self.end(key, row, StepState::Failed, why);
         }

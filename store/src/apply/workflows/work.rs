@@ -74,7 +74,7 @@ impl Driver<'_, '_> {
             WorkFacts::of(&self.run, step.numbered(key.step), row, Some(input))
         };
         if let Some(latest) = row.record.latest.filter(|_| row.record.holds_latest && !key.is_undo()) {
-            let task = Chains(&read).task_of(self.run.version(), &self.run.context.namespace, action)?;
+            let task = Chains(&read).task_of(&self.run.context.namespace, action)?;
             if schema::workflow_run(&read, latest)?.map(|child| child.context.task) != task.map(|task| task.id) {
                 // The step triggers another task now, which knows nothing of the child's work.
                 work.kind = WorkKind::Call;

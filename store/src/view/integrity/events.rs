@@ -86,7 +86,7 @@ impl View {
 
     fn by_namespace(&self, family: Family) -> StoreResult<BTreeMap<String, ByKind>> {
         let mut rows = BTreeMap::<_, ByKind>::new();
-        let start = schema::namespaced_key(self.partition(), "", "").len() - 1;
+        let start = schema::namespaced_key("", "").len() - 1;
         for row in self.scan_all(family) {
             let (key, value) = row?;
             let mut parts = key[start..].splitn(2, |byte| *byte == 0);

@@ -11,7 +11,7 @@ impl View {
     pub(super) fn check_history(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let is_complete = !self.has_runs_to_index()?;
         let listed = rows.finished.values().filter(|run| run.is_listed() && self.level().has(Rule::RunIndex)).count();
-        let indexed = schema::count_indexed_runs(self.read(), self.partition());
+        let indexed = schema::count_indexed_runs(self.read());
         violations.require(indexed == listed || (indexed < listed && !is_complete), || {
             format!("the run index has {indexed} runs, but {listed} have finished")
         });
@@ -42,7 +42,7 @@ impl View {
         let counts = [
             ("history", self.scan_all(schema::HISTORY).count(), history_rows),
             ("backfill", self.scan_all(schema::BACKFILLS).count(), backfill_rows),
-            ("calendar user", schema::count_calendar_users(self.read(), self.partition()), calendar_uses),
+            ("calendar user", schema::count_calendar_users(self.read()), calendar_uses),
         ];
         for (kind, found, expected) in counts {
             violations.require(found == expected, || format!("there are {found} {kind} rows, expected {expected}"));

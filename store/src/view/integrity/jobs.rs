@@ -35,7 +35,7 @@ impl View {
         let mut failed = BTreeSet::<RunId>::new();
         for name in self.namespaces()?.keys() {
             let counts = self.job_counts(name)?;
-            let own = schema::failures(self.read(), self.partition(), name, counts.failed_since);
+            let own = schema::failures(self.read(), name, counts.failed_since);
             let own = own.collect::<StoreResult<Vec<_>>>()?;
             let mut bytes = 0;
             for run in own.iter().filter_map(|id| rows.finished.get(id)) {

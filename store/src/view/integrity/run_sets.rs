@@ -16,7 +16,7 @@ impl View {
         let runs = runs.filter_map(|run| Some((RunSet::of(run, namespace_of(run.task))?, run.id)));
         let jobs = rows.delayed.values().map(|job| (RunSet::delayed(namespace_of(job.task)), job.id));
         let members = runs.chain(jobs).filter(|_| self.level().has(Rule::RunSets));
-        let expected: BTreeSet<_> = members.map(|(set, id)| (set.prefix(self.partition()), id)).collect();
+        let expected: BTreeSet<_> = members.map(|(set, id)| (set.prefix(), id)).collect();
 
         let mut prefixes = BTreeSet::new();
         for row in self.scan_all(schema::RUN_SETS) {
@@ -28,7 +28,7 @@ impl View {
                 found.insert((prefix.clone(), id?));
             }
         }
-        let filled_until = schema::run_sets_cursor(self.read(), self.partition())?.unwrap_or(RunId(u64::MAX));
+        let filled_until = schema::run_sets_cursor(self.read())?.unwrap_or(RunId(u64::MAX));
         for (prefix, id) in found.symmetric_difference(&expected) {
             let is_yet_to_come = *id > filled_until && !found.contains(&(prefix.clone(), *id));
             violations.require(is_yet_to_come, || format!("the set {} is wrong about run {id}", prefix.escape_ascii()));

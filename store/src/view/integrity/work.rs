@@ -24,12 +24,12 @@ impl View {
     pub(super) fn check_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
         let mut waiting = BTreeMap::<Vec<u8>, u64>::new();
         let mut leased = BTreeMap::<Vec<u8>, u64>::new();
-        let queues = schema::queues(self.read(), &schema::subspace_prefix(self.partition(), Subspace::Queue))?;
+        let queues = schema::queues(self.read(), &schema::subspace_prefix(Subspace::Queue))?;
         let mut entry_keys = BTreeSet::new();
         let mut by_selector = BTreeMap::<(Vec<u8>, usize), u64>::new();
         for run in rows.live.values() {
             let Some(QueuedRun { route, stage, .. }) = run.work.as_deref() else { continue };
-            let queue = schema::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue_name());
+            let queue = schema::queue_key(&route.namespace, &route.queue_name());
             if let QueueStage::Waiting { .. } = stage {
                 let selectors = queues.get(&queue).map_or(&[][..], |row| row.selectors());
                 let labels = selectors.iter().position(|selector| selector.labels == route.labels);
@@ -47,7 +47,7 @@ impl View {
                 });
                 *waiting.entry(queue).or_default() += 1;
             } else if let Some(lease) = run.lease() {
-                let queue = schema::subspace_key(self.partition(), Subspace::Queue, &route.namespace, &route.queue);
+                let queue = schema::queue_key(&route.namespace, &route.queue);
                 *leased.entry(queue).or_default() += 1;
                 let expiring = self.leases_at(rows, lease.until)?;
                 violations.require(expiring.contains(&run.id), || {
@@ -55,7 +55,7 @@ impl View {
                 });
             }
         }
-        let entries = schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::QueueEntry));
+        let entries = schema::scan_names(self.read(), &schema::subspace_prefix(Subspace::QueueEntry));
         let actual: BTreeSet<Vec<u8>> = entries.map(|row| Ok(row?.0)).collect::<StoreResult<_>>()?;
         violations.require(actual == entry_keys, || {
             format!("queues have {} entries, which do not match the {} waiting runs", actual.len(), entry_keys.len())
@@ -81,13 +81,13 @@ impl View {
     }
 
     fn check_dead_letters_and_blobs(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        for row in schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), Subspace::DeadLetter)) {
+        for row in schema::scan_names(self.read(), &schema::subspace_prefix(Subspace::DeadLetter)) {
             let (key, _) = row?;
             let run = schema::parse_dead_letter_key(&key).and_then(|id| rows.finished.get(&id));
             let expected = run.and_then(|run| {
                 let queue = dead_letters::queue_of(run, self.level())?;
                 let task = rows.tasks.get(&run.task)?;
-                let queue = schema::subspace_key(self.partition(), Subspace::Queue, &task.namespace, queue);
+                let queue = schema::queue_key(&task.namespace, queue);
                 Some(schema::dead_letter_key(&queue, run.id))
             });
             violations.require(expected == Some(key), || format!("a dead letter row does not match its run {run:?}"));
@@ -104,8 +104,8 @@ impl View {
 
     /// Checks that each wait queue's entries, counts and first run match the runs that are blocked on it.
     pub(super) fn check_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> StoreResult<()> {
-        let ImpliedWaitQueues { expected, entry_keys, is_represented } = self.implied_wait_queues(rows, violations);
-        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(self.partition(), kind));
+        let ImpliedWaitQueues { expected, entry_keys, is_represented } = implied_wait_queues(rows, violations);
+        let scan = |kind| schema::scan_names(self.read(), &schema::subspace_prefix(kind));
         let mut queues: BTreeMap<Vec<u8>, WaitQueue> = scan(Subspace::WaitQueue)
             .map(|row| row.map_err(crate::StoreError::from).and_then(|(key, row)| Ok((key, schema::decode(&row)?))))
             .collect::<StoreResult<_>>()?;
@@ -135,65 +135,6 @@ impl View {
         Ok(())
     }
 
-    fn implied_wait_queues(&self, rows: &Rows, violations: &mut Violations) -> ImpliedWaitQueues {
-        let mut expected = BTreeMap::<Vec<u8>, WaitQueue>::new();
-        let mut entry_keys = BTreeSet::new();
-        let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
-        for run in rows.live.values() {
-            let Some(flow) = run.flow.as_deref() else { continue };
-            let line_key = |line| schema::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, line);
-            let mut fair_line = flow.lines.fair.as_deref().map(line_key);
-            let mut burst_line = flow.lines.burst.as_deref().map(line_key);
-            let limit = flow.flow.concurrency.as_ref().map(|config| &config.key);
-            let concurrency_queue =
-                limit.map(|key| schema::subspace_key(self.partition(), Subspace::WaitQueue, &flow.namespace, key));
-            let rate = flow.flow.rate.as_ref().map(|config| &config.key);
-            let rate_queue = rate.map(|key| schema::rate_wait_queue_key(self.partition(), &flow.namespace, key));
-            let combined_queue = limit.zip(rate).filter(|_| run.blocked_on().is_some());
-            let combined_queue = combined_queue.map(|(concurrency_key, rate_key)| {
-                schema::combined_wait_queue_key(self.partition(), &flow.namespace, concurrency_key, rate_key)
-            });
-            let (permit_in, blocked_in) = match flow.gate {
-                Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => (None, concurrency_queue),
-                Admission::Slowed { .. } => (concurrency_queue, rate_queue),
-                Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => (None, rate_queue),
-                Admission::Both { lacks: BlockedOn::Turn, .. } => (None, None),
-                Admission::Through => (concurrency_queue, None),
-                Admission::Outside | Admission::Replaced { .. } => (None, None),
-                Admission::Behind { .. } => (None, fair_line.take()),
-                Admission::Backlogged { .. } => (concurrency_queue, burst_line.take()),
-                Admission::Held { .. } => {
-                    let key = run.breaker().map(|breaker| &breaker.key);
-                    let queue = key.map(|key| schema::breaker_wait_queue_key(self.partition(), &flow.namespace, key));
-                    (concurrency_queue.filter(|_| flow.holds_permit()), queue)
-                }
-            };
-            if let Some(key) = &combined_queue {
-                *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
-            }
-            let has_queue = permit_in.is_some() || blocked_in.is_some() || combined_queue.is_some();
-            violations.require(has_queue || flow.gate == Admission::Outside, || {
-                format!("run {} is subject to a limit but is in no wait queue and holds no permit", run.id)
-            });
-            for key in [permit_in, fair_line, burst_line].into_iter().flatten() {
-                expected.entry(key).or_default().under_way += 1;
-            }
-            for key in blocked_in.into_iter().chain(combined_queue) {
-                let queue = expected.entry(key.clone()).or_default();
-                queue.waiting += 1;
-                let position = (flow.flow.priority, run.turn());
-                entry_keys.insert(schema::wait_entry_key(&key, position));
-                let is_first = queue
-                    .first
-                    .is_none_or(|first| schema::wait_entry_key(&key, position) < schema::wait_entry_key(&key, first));
-                if is_first {
-                    queue.first = Some(position);
-                }
-            }
-        }
-        ImpliedWaitQueues { expected, entry_keys, is_represented }
-    }
-
     /// Returns the runs listed in the lease timers at `until`.
     fn leases_at(&self, rows: &Rows, until: Timestamp) -> StoreResult<Vec<RunId>> {
         let keys = rows.timers.values().flatten().map(|row| row.key);
@@ -201,4 +142,62 @@ impl View {
         let runs: Vec<Vec<RunId>> = keys.map(|key| self.lease_timer_runs(key)).collect::<StoreResult<_>>()?;
         Ok(runs.concat())
     }
+}
+
+fn implied_wait_queues(rows: &Rows, violations: &mut Violations) -> ImpliedWaitQueues {
+    let mut expected = BTreeMap::<Vec<u8>, WaitQueue>::new();
+    let mut entry_keys = BTreeSet::new();
+    let mut is_represented = BTreeMap::<Vec<u8>, bool>::new();
+    for run in rows.live.values() {
+        let Some(flow) = run.flow.as_deref() else { continue };
+        let line_key = |line| schema::subspace_key(Subspace::WaitQueue, &flow.namespace, line);
+        let mut fair_line = flow.lines.fair.as_deref().map(line_key);
+        let mut burst_line = flow.lines.burst.as_deref().map(line_key);
+        let limit = flow.flow.concurrency.as_ref().map(|config| &config.key);
+        let concurrency_queue = limit.map(|key| schema::subspace_key(Subspace::WaitQueue, &flow.namespace, key));
+        let rate = flow.flow.rate.as_ref().map(|config| &config.key);
+        let rate_queue = rate.map(|key| schema::rate_wait_queue_key(&flow.namespace, key));
+        let combined_queue = limit.zip(rate).filter(|_| run.blocked_on().is_some());
+        let combined_queue = combined_queue.map(|(concurrency_key, rate_key)| {
+            schema::combined_wait_queue_key(&flow.namespace, concurrency_key, rate_key)
+        });
+        let (permit_in, blocked_in) = match flow.gate {
+            Admission::InLine { .. } | Admission::Both { lacks: BlockedOn::Place, .. } => (None, concurrency_queue),
+            Admission::Slowed { .. } => (concurrency_queue, rate_queue),
+            Admission::Both { lacks: BlockedOn::Time | BlockedOn::TimeToKeep, .. } => (None, rate_queue),
+            Admission::Both { lacks: BlockedOn::Turn, .. } => (None, None),
+            Admission::Through => (concurrency_queue, None),
+            Admission::Outside | Admission::Replaced { .. } => (None, None),
+            Admission::Behind { .. } => (None, fair_line.take()),
+            Admission::Backlogged { .. } => (concurrency_queue, burst_line.take()),
+            Admission::Held { .. } => {
+                let key = run.breaker().map(|breaker| &breaker.key);
+                let queue = key.map(|key| schema::breaker_wait_queue_key(&flow.namespace, key));
+                (concurrency_queue.filter(|_| flow.holds_permit()), queue)
+            }
+        };
+        if let Some(key) = &combined_queue {
+            *is_represented.entry(key.clone()).or_default() |= blocked_in.is_some();
+        }
+        let has_queue = permit_in.is_some() || blocked_in.is_some() || combined_queue.is_some();
+        violations.require(has_queue || flow.gate == Admission::Outside, || {
+            format!("run {} is subject to a limit but is in no wait queue and holds no permit", run.id)
+        });
+        for key in [permit_in, fair_line, burst_line].into_iter().flatten() {
+            expected.entry(key).or_default().under_way += 1;
+        }
+        for key in blocked_in.into_iter().chain(combined_queue) {
+            let queue = expected.entry(key.clone()).or_default();
+            queue.waiting += 1;
+            let position = (flow.flow.priority, run.turn());
+            entry_keys.insert(schema::wait_entry_key(&key, position));
+            let is_first = queue
+                .first
+                .is_none_or(|first| schema::wait_entry_key(&key, position) < schema::wait_entry_key(&key, first));
+            if is_first {
+                queue.first = Some(position);
+            }
+        }
+    }
+    ImpliedWaitQueues { expected, entry_keys, is_represented }
 }

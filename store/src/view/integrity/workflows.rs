@@ -88,8 +88,8 @@ impl View {
 
     /// Checks that the steps that wait for a signal are listed, and no others.
     fn check_approvals(&self, runs: &[WorkflowRun], violations: &mut Violations) -> StoreResult<()> {
-        let mut listed = schema::all_approvals(self.read(), self.partition()).collect::<StoreResult<BTreeSet<_>>>()?;
-        let cursor = schema::approvals_cursor(self.read(), self.partition())?;
+        let mut listed = schema::all_approvals(self.read()).collect::<StoreResult<BTreeSet<_>>>()?;
+        let cursor = schema::approvals_cursor(self.read())?;
         for run in runs {
             // A run that was cancelled by force below level 17 is not live, and so is never visited.
             let is_indexed =

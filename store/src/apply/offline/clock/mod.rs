@@ -10,8 +10,8 @@ mod tests;
 
 use campanile_model::codec::Versioned;
 use campanile_model::{
-    AccessToken, AlertRule, DelayedJob, IdempotencyRow, Next, Notification, Partition, RunId, RunState, Secret,
-    StoredEvent, TaskState, Timestamp, WorkerState, limits,
+    AccessToken, AlertRule, DelayedJob, IdempotencyRow, Next, Notification, RunId, RunState, Secret, StoredEvent,
+    TaskState, Timestamp, WorkerState, limits,
 };
 use serde::Serialize;
 
@@ -59,20 +59,19 @@ impl Repair {
     /// Makes `now` the log's time. It must be earlier, and the state must have level 18.
     pub fn set_time_back(&mut self, now: Timestamp, next: NextOccurrence<'_>) -> StoreResult<ClockReport> {
         let clock = Correction { wrong: self.time, now };
-        let partition = self.store.partition();
-        let outages = schema::outages(self.store.view().read(), partition)?;
+        let outages = schema::outages(self.store.view().read())?;
         // The jump was recorded as an outage if any task came due in it.
         let (from, to) = outages.0.iter().copied().find(|(_, until)| *until > now).unwrap_or((now, now));
         let jump = tasks::Jump { clock, from: from.min(now), to };
         let mut report = ClockReport::default();
         self.time = now;
         self.step(|apply| apply.correct_cluster(clock))?;
-        self.correct_named_rows(partition, clock)?;
+        self.correct_named_rows(clock)?;
         self.each(schema::IDEM, &[], |apply, key, row| apply.correct_key(key, row, clock))?;
         for namespace in self.store.view().namespaces()?.keys() {
-            self.correct_inbox(InboxKey { partition, namespace }, clock)?;
+            self.correct_inbox(InboxKey { namespace }, clock)?;
         }
-        self.each(schema::DELAYED, &schema::delayed_job_prefix(partition), |apply, _, job: DelayedJob| {
+        self.each(schema::DELAYED, &schema::delayed_job_prefix(), |apply, _, job: DelayedJob| {
             report.unchanged_jobs.extend((job.submitted_at > now && job.delayed_at.is_none()).then_some(job.id));
             apply.correct_delayed_job(job, clock);
             Ok(())
@@ -101,20 +100,19 @@ impl Repair {
         })
     }
 
-    fn correct_named_rows(&mut self, partition: Partition, clock: Correction) -> StoreResult<()> {
-        let subspace = |kind| schema::subspace_prefix(partition, kind);
-        self.rewrite(schema::NAMES, &subspace(Subspace::Token), |token: &mut AccessToken| {
+    fn correct_named_rows(&mut self, clock: Correction) -> StoreResult<()> {
+        self.rewrite(schema::NAMES, &schema::subspace_prefix(Subspace::Token), |token: &mut AccessToken| {
             // An expiry before the creation was computed by a clock that was right again.
             if let Some(end) = token.expires_at.filter(|end| *end > token.created_at) {
                 token.expires_at = Some(clock.restart(end, token.created_at));
             }
             token.used_at.iter_mut().chain([&mut token.created_at]).for_each(|at| clock.clamp(at));
         })?;
-        self.rewrite(schema::NAMES, &subspace(Subspace::Secret), |secret: &mut Secret| {
+        self.rewrite(schema::NAMES, &schema::subspace_prefix(Subspace::Secret), |secret: &mut Secret| {
             secret.before.iter_mut().for_each(|(_, until)| *until = clock.restart(*until, secret.changed_at));
             clock.clamp(&mut secret.changed_at);
         })?;
-        self.rewrite(schema::NAMES, &subspace(Subspace::Worker), |worker: &mut WorkerState| {
+        self.rewrite(schema::NAMES, &schema::subspace_prefix(Subspace::Worker), |worker: &mut WorkerState| {
             clock.clamp(&mut worker.since);
             clock.clamp(&mut worker.heard_at);
             if let Some(machine) = worker.machine.as_mut() {
@@ -123,12 +121,12 @@ impl Repair {
             let queues = worker.other_queues.iter_mut().flat_map(|queues| queues.iter_mut());
             queues.for_each(|(_, until)| clock.shift(until));
         })?;
-        self.rewrite(schema::SOURCES, &[partition.0, AlertRule::KIND], |rule: &mut AlertRule| {
+        self.rewrite(schema::SOURCES, &[schema::PARTITION, AlertRule::KIND], |rule: &mut AlertRule| {
             clock.clamp(&mut rule.created_at);
             rule.sending.given_up.iter_mut().for_each(|given_up| clock.clamp(&mut given_up.at));
             rule.silenced_until.iter_mut().for_each(|until| clock.shift(until));
         })?;
-        self.rewrite(schema::SOURCES, &[partition.0, Notification::KIND], |notification: &mut Notification| {
+        self.rewrite(schema::SOURCES, &[schema::PARTITION, Notification::KIND], |notification: &mut Notification| {
             clock.clamp(&mut notification.at);
         })
     }
@@ -152,15 +150,14 @@ impl Repair {
 impl Apply<'_> {
     /// Corrects the tables that are small enough for one step.
     fn correct_cluster(&mut self, clock: Correction) -> ApplyResult<()> {
-        let partition = self.partition;
         clock.clamp(&mut self.cached.globals.timers_trimmed_until);
         if let Some(gap) = self.cached.globals.restored.0.as_mut().and_then(|restored| restored.gap.as_mut()) {
             gap.until.iter_mut().chain([&mut gap.from, &mut gap.stopped_at]).for_each(|at| clock.clamp(at));
         }
-        let mut outages = schema::outages(&self.read(), partition)?;
+        let mut outages = schema::outages(&self.read())?;
         outages.0.retain(|(from, _)| *from < clock.now);
         outages.0.iter_mut().for_each(|(_, until)| clock.clamp(until));
-        schema::put_outages(self.overlay, partition, &outages);
+        schema::put_outages(self.overlay, &outages);
         for (key, queue) in &mut self.cached.queues {
             clock.clamp(&mut queue.row.created_at);
             clock.clamp(&mut queue.row.bucket.at);
@@ -168,9 +165,9 @@ impl Apply<'_> {
         }
         for namespace in &self.cached.namespaces.keys().cloned().collect::<Vec<_>>() {
             self.update_job_counts(namespace, |counts| clock.clamp(&mut counts.failed_since))?;
-            if let Some(mut change) = schema::calendar_change(&self.read(), partition, namespace)? {
+            if let Some(mut change) = schema::calendar_change(&self.read(), namespace)? {
                 clock.clamp(&mut change.at);
-                schema::put_calendar_change(self.overlay, CalendarKey { partition, namespace, name: "" }, &change);
+                schema::put_calendar_change(self.overlay, CalendarKey { namespace, name: "" }, &change);
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use campanile_model::{
-    LabelSelector, Labels, Partition, Queue, QueueBinding, RunId, Timestamp, has_exclusions, parse_private_queue,
+    LabelSelector, Labels, Queue, QueueBinding, RunId, Timestamp, has_exclusions, parse_private_queue,
 };
 
 use crate::engine::{KeyValue, Read, Rows};
@@ -122,8 +122,8 @@ impl CachedQueue {
 }
 
 /// Loads all queues and builds their indexes.
-pub(crate) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMap<Vec<u8>, CachedQueue>> {
-    let rows = schema::queues(read, &schema::subspace_prefix(partition, Subspace::Queue))?.into_iter();
+pub(crate) fn load(read: &dyn Read) -> StoreResult<BTreeMap<Vec<u8>, CachedQueue>> {
+    let rows = schema::queues(read, &schema::subspace_prefix(Subspace::Queue))?.into_iter();
     let mut queues: BTreeMap<Vec<u8>, CachedQueue> = rows
         .map(|(key, row)| {
             let queue = CachedQueue::new(&key, row);
@@ -131,18 +131,13 @@ pub(crate) fn load(read: &dyn Read, partition: Partition) -> StoreResult<BTreeMa
         })
         .collect();
     // One more than fits shows that the rank has more.
-    schema::visit_first_rows(
-        read,
-        schema::subspace_prefix(partition, Subspace::QueueEntry),
-        PREFETCH_RUNS + 1,
-        |row| {
-            let (queue, QueuePosition { rank, run }, since) = schema::decode_queue_entry(row)?;
-            let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
-            let queue = queues.get_mut(&queue).ok_or_else(missing)?;
-            queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
-            Ok(())
-        },
-    )?;
+    schema::visit_first_rows(read, schema::subspace_prefix(Subspace::QueueEntry), PREFETCH_RUNS + 1, |row| {
+        let (queue, QueuePosition { rank, run }, since) = schema::decode_queue_entry(row)?;
+        let missing = || crate::StoreError::Corrupt(format!("run {run} waits in a queue that does not exist"));
+        let queue = queues.get_mut(&queue).ok_or_else(missing)?;
+        queue.heads.entry(rank).or_default().add(WaitingRun { run, since });
+        Ok(())
+    })?;
     Ok(queues)
 }
 

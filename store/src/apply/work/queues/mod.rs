@@ -20,7 +20,7 @@ use super::ahead::{Definitions, Room};
 use crate::apply::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::error::StoreResult;
-use crate::schema::{self, QueuePosition, Subspace};
+use crate::schema::{self, QueuePosition};
 use cache::WaitingRun;
 pub(crate) use cache::{CachedQueue, load};
 use picking::Picker;
@@ -36,12 +36,8 @@ pub(super) struct Dequeued {
 }
 
 impl Apply<'_> {
-    pub fn queue_key(&self, namespace: &str, queue: &str) -> Vec<u8> {
-        schema::subspace_key(self.partition, Subspace::Queue, namespace, queue)
-    }
-
     pub fn check_queue(&self, namespace: &str, queue: &str) -> ApplyResult<()> {
-        if self.cached.queues.contains_key(&self.queue_key(namespace, queue)) {
+        if self.cached.queues.contains_key(&schema::queue_key(namespace, queue)) {
             return Ok(());
         }
         reject(Code::QueueNotFound, format!("there is no queue {queue:?}"))
@@ -49,7 +45,7 @@ impl Apply<'_> {
 
     /// Rejects a new queue or a new label selector that would exceed its limit.
     pub fn check_queue_fits(&self, namespace: &str, queue: &str, labels: &Labels) -> ApplyResult<()> {
-        let key = self.queue_key(namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         let selectors = self.cached.queues.get(&key).map_or(&[][..], |cached| cached.row.selectors());
         let is_known = labels.is_empty() || selectors.iter().any(|selector| selector.labels == *labels);
         // Exclusions do not come from tasks, so they do not count against the limit.
@@ -63,7 +59,7 @@ impl Apply<'_> {
             );
             return reject(Code::LimitExceeded, message);
         }
-        let prefix = self.queue_key(namespace, "");
+        let prefix = schema::queue_key(namespace, "");
         let queue_count = || {
             let from = self.cached.queues.range(prefix.clone()..);
             let queues = from.take_while(|(key, _)| key.starts_with(&prefix));
@@ -107,7 +103,7 @@ impl Apply<'_> {
             // A private queue exists only while runs wait in it.
             return;
         }
-        let key = self.queue_key(&route.namespace, &route.queue);
+        let key = schema::queue_key(&route.namespace, &route.queue);
         let existing = self.cached.queues.get(&key);
         let is_known = existing.is_some_and(|cached| {
             route.labels.is_empty() || cached.row.selectors().iter().any(|selector| selector.labels == route.labels)
@@ -129,14 +125,14 @@ impl Apply<'_> {
 
     /// Returns when the route's queue was created.
     pub fn queue_created_at(&self, route: &QueueBinding) -> Option<Timestamp> {
-        let existing = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
+        let existing = self.cached.queues.get(&schema::queue_key(&route.namespace, &route.queue));
         existing.map(|cached| cached.row.created_at)
     }
 
     pub fn put_queue(&mut self, namespace: &str, queue: &str, settings: QueueSettings) -> ApplyResult {
         self.check_namespace_open(namespace)?;
         self.check_queue_fits(namespace, queue, &Labels::new())?;
-        let key = self.queue_key(namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         self.queue_mut(key).row.settings = settings;
         self.emit_queue_ready(namespace, queue);
         self.emit_private_queues_ready(namespace, queue);
@@ -145,7 +141,7 @@ impl Apply<'_> {
 
     pub fn add_queue_to_set(&mut self, namespace: &str, queue: &str, set: &str) -> ApplyResult {
         self.check_queue(namespace, queue)?;
-        let key = self.queue_key(namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         *self.queue_mut(key).row.set = Some(set.to_owned());
         Ok(Reply::Done)
     }
@@ -157,7 +153,7 @@ impl Apply<'_> {
 
     /// Whether any queue of the namespace sets a retention for its dead letters.
     pub fn has_dead_letter_retention(&self, namespace: &str) -> bool {
-        let prefix = self.queue_key(namespace, "");
+        let prefix = schema::queue_key(namespace, "");
         let from = self.cached.queues.range(prefix.clone()..);
         let mut queues = from.take_while(|(key, _)| key.starts_with(&prefix));
         queues.any(|(_, cached)| cached.row.settings.retention.is_some())
@@ -165,7 +161,7 @@ impl Apply<'_> {
 
     /// Returns how long a worker that holds runs of this queue may be silent before it counts as lost.
     pub fn lost_after(&self, route: &QueueBinding) -> Millis {
-        let cached = self.cached.queues.get(&self.queue_key(&route.namespace, &route.queue));
+        let cached = self.cached.queues.get(&schema::queue_key(&route.namespace, &route.queue));
         cached.map_or(limits::WORKER_LOST_AFTER, |cached| cached.row.settings.lost_after())
     }
 
@@ -176,7 +172,7 @@ impl Apply<'_> {
         namespace: &str,
         queues: impl Iterator<Item = &'a String>,
     ) -> (Trailing<Millis>, Trailing<Millis>) {
-        let cached = queues.filter_map(|queue| self.cached.queues.get(&self.queue_key(namespace, queue)));
+        let cached = queues.filter_map(|queue| self.cached.queues.get(&schema::queue_key(namespace, queue)));
         let all_settings: Vec<_> = cached.map(|cached| cached.row.settings).collect();
         let sets_weak = all_settings.iter().any(|settings| settings.weak_after.is_some());
         let sets_lost = sets_weak || all_settings.iter().any(|settings| settings.lost_after.is_some());
@@ -188,7 +184,7 @@ impl Apply<'_> {
     pub fn delete_queue(&mut self, namespace: &str, queue: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
         self.check_queue(namespace, queue)?;
-        let key = self.queue_key(namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         let Queue { waiting, leased, .. } = self.cached.queues[&key].row;
         if !self.private_queues_of(namespace, queue).is_empty() {
             return reject(
@@ -219,7 +215,7 @@ impl Apply<'_> {
 
     /// Deletes all queues of a namespace. They must be empty.
     pub fn delete_namespace_queues(&mut self, namespace: &str) {
-        let prefix = self.queue_key(namespace, "");
+        let prefix = schema::queue_key(namespace, "");
         let from = self.cached.queues.range(prefix.clone()..);
         let keys: Vec<_> = from.map(|(key, _)| key.clone()).take_while(|key| key.starts_with(&prefix)).collect();
         for key in keys {
@@ -231,7 +227,7 @@ impl Apply<'_> {
     /// Signals that runs of this queue may be claimable. If every waiting run requires labels, the effect lists their
     /// selectors.
     fn emit_queue_ready(&mut self, namespace: &str, queue: &str) {
-        let Some(cached) = self.cached.queues.get(&self.queue_key(namespace, queue)) else { return };
+        let Some(cached) = self.cached.queues.get(&schema::queue_key(namespace, queue)) else { return };
         let selectors = cached.row.selectors().iter().filter(|selector| selector.waiting > 0);
         let has_unlabelled_run = selectors.clone().map(|selector| selector.waiting).sum::<u64>() < cached.row.waiting;
         let wanted =
@@ -259,12 +255,12 @@ impl Apply<'_> {
         if route.worker.is_some() {
             // The shared queue holds the limits of the private one, and may have been deleted since the part was
             // created.
-            let shared = self.queue_key(&route.namespace, &route.queue);
+            let shared = schema::queue_key(&route.namespace, &route.queue);
             if !self.cached.queues.contains_key(&shared) {
                 self.queue_mut(shared);
             }
         }
-        let key = self.queue_key(&route.namespace, &name);
+        let key = schema::queue_key(&route.namespace, &name);
         let position = QueuePosition { rank: self.queue_mut(key.clone()).rank_of(&route), run: id };
         schema::put_queue_entry(self.overlay, &key, position, since);
         let cached = self.queue_mut(key);
@@ -297,7 +293,7 @@ impl Apply<'_> {
         let Some(work) = &run.work else { return Ok(()) };
         let QueueBinding { namespace, queue, .. } = &work.route;
         if matches!(work.stage, QueueStage::Waiting { .. }) {
-            let key = self.queue_key(namespace, &work.route.queue_name());
+            let key = schema::queue_key(namespace, &work.route.queue_name());
             let rank = self.queue_mut(key.clone()).rank_of(&work.route);
             self.dequeue(key.clone(), QueuePosition { rank, run: run.turn() })?;
             self.delete_private_queue_if_empty(key);
@@ -310,7 +306,7 @@ impl Apply<'_> {
 
     /// Frees the slot that a dequeued run has taken in its queue.
     pub fn free_lease_slot(&mut self, namespace: &str, queue: &str) {
-        let cached = self.queue_mut(self.queue_key(namespace, queue));
+        let cached = self.queue_mut(schema::queue_key(namespace, queue));
         cached.row.leased -= 1;
         if cached.row.settings.concurrency.is_some() {
             if cached.row.waiting > 0 {
@@ -322,7 +318,7 @@ impl Apply<'_> {
 
     /// Returns the names of the private queues that belong to a queue.
     fn private_queues_of(&self, namespace: &str, queue: &str) -> Vec<String> {
-        let prefix = self.queue_key(namespace, &private_queue(queue, ""));
+        let prefix = schema::queue_key(namespace, &private_queue(queue, ""));
         let keys = self.cached.queues.range(prefix.clone()..).map(|(key, _)| key);
         let keys = keys.take_while(|key| key.starts_with(&prefix));
         keys.filter_map(|key| Some(schema::parse_subspace_key(key)?.1.to_owned())).collect()
@@ -360,10 +356,10 @@ impl Apply<'_> {
     ) -> StoreResult<Dequeued> {
         let namespace = &claim.worker.namespace;
         let labels = &claim.about.labels;
-        let key = self.queue_key(namespace, queue);
+        let key = schema::queue_key(namespace, queue);
         let now = self.time;
         let Some(cached) = self.cached.queues.get(&key) else { return Ok(Dequeued::default()) };
-        let shared_key = self.queue_key(namespace, parse_private_queue(queue).map_or(queue, |(shared, _)| shared));
+        let shared_key = schema::queue_key(namespace, parse_private_queue(queue).map_or(queue, |(shared, _)| shared));
         let Some(limits) = self.cached.queues.get(&shared_key).map(|shared| &shared.row) else {
             return Ok(Dequeued::default());
         };

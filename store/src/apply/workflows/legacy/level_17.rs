@@ -292,7 +292,7 @@ impl Driver<'_, '_> {
             (ActionKind::Task(name), Some(latest)) if row.record.holds_latest && !row.record.is_shared => {
                 let read = self.apply.read();
                 let namespace = self.run.context.namespace.clone();
-                let task = schema::find_task(&read, self.apply.partition, &TaskName { namespace, name: name.clone() })?;
+                let task = schema::find_task(&read, &TaskName { namespace, name: name.clone() })?;
                 let child =
                     schema::finished_run(&read, latest)?.filter(|run| task.is_some_and(|task| task.id == run.task));
                 let payload = self.or_workflow_payload(payload.cloned())?;
