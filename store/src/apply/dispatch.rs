@@ -32,22 +32,22 @@ impl<'a> Apply<'a> {
             Command::CreateNamespace { namespace } => self.create_namespace(namespace),
             Command::FinishNamespace { namespace, max_keys } => self.finish_namespace(namespace, *max_keys),
             Command::DeleteNamespace { namespace, force, max_keys } => {
-                self.remove_namespace(namespace, *force, *max_keys)
+                self.delete_namespace(namespace, *force, *max_keys)
             }
             Command::PutQueue { namespace, queue, settings } => self.put_queue(namespace, queue, *settings),
             Command::DeleteQueue { namespace, queue } => self.delete_queue(namespace, queue),
             Command::Claim(claim) => self.handle_claim(claim),
             Command::StoreSteps(store) => self.store_steps(store),
-            Command::Beat(beat) => self.handle_heartbeat(beat),
+            Command::Beat(beat) => self.handle_beat(beat),
             Command::Complete(complete) => self.handle_complete(complete),
             Command::RetryRun(retry) => self.retry_run(retry),
-            Command::ForgetDead { namespace, runs } => self.purge_dead_letters(namespace, runs),
-            Command::HearWorkers { workers } => self.handle_touch_workers(workers),
-            Command::ForgetWorkers { workers } => self.expire_workers(workers),
+            Command::ForgetDead { namespace, runs } => self.forget_dead(namespace, runs),
+            Command::HearWorkers { workers } => self.hear_workers(workers),
+            Command::ForgetWorkers { workers } => self.forget_workers(workers),
             Command::ForgetWorker { worker } => self.forget_worker(worker),
             Command::ReportMachine { worker, report } => self.report_machine(worker, report),
             Command::OrderWorker { worker, spares_backups, order } => {
-                self.set_worker_mode(worker, *order, *spares_backups)
+                self.order_worker(worker, *order, *spares_backups)
             }
             Command::StartRun(start) => self.handle_start_run(start),
             Command::StopRun { namespace, run, within } => self.handle_stop_run(namespace, *run, *within),
@@ -72,7 +72,7 @@ impl<'a> Apply<'a> {
             Command::SetBroker { name, broker } => self.set_broker(name, broker.as_deref()),
             Command::ResumeCluster => self.resume_cluster(),
             Command::ClusterStep(step) => self.handle_cluster_step(step),
-            Command::CompactLedger { task, entries, before } => self.compact_entries(*task, entries, *before),
+            Command::CompactLedger { task, entries, before } => self.compact_ledger(*task, entries, *before),
             Command::StartDelayed { timers } => self.start_delayed(timers),
             Command::MoveRun { namespace, run } => self.move_run(namespace, *run),
             Command::RescheduleRun { namespace, run, due } => self.reschedule_run(namespace, *run, *due),
@@ -87,7 +87,7 @@ impl<'a> Apply<'a> {
             Command::DeleteSecret { namespace, name } => self.delete_secret(namespace, name),
             Command::SetQuota { namespace, quota } => self.set_quota(namespace, *quota),
             Command::SetNetworks { namespace, networks } => self.set_networks(namespace, networks),
-            Command::SealTask { task, version, sealed } => self.reseal_task_secrets(*task, *version, sealed),
+            Command::SealTask { task, version, sealed } => self.seal_task(*task, *version, sealed),
             Command::PutRole { name, role } => self.put_role(name, role),
             Command::DeleteRole { name } => self.delete_role(name),
             Command::Audit { rows } => self.audit(rows),

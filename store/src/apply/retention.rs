@@ -49,7 +49,7 @@ impl Apply<'_> {
 
     /// Applies `CompactLedger`, and replies with the number of entries removed. The leader has chosen the entries, so
     /// nothing is scanned.
-    pub fn compact_entries(&mut self, id: TaskId, entries: &[(Timestamp, Origin)], before: Timestamp) -> ApplyResult {
+    pub fn compact_ledger(&mut self, id: TaskId, entries: &[(Timestamp, Origin)], before: Timestamp) -> ApplyResult {
         let Some(mut task) = schema::task(&self.read(), id)? else { return Ok(Reply::Lines { done: 0 }) };
         let mut keys: Vec<_> =
             entries.iter().map(|&(scheduled_at, origin)| LedgerKey { task: id, scheduled_at, origin }).collect();

@@ -29,7 +29,7 @@ impl Apply<'_> {
     }
 
     /// A rule that is replaced keeps its alerts until the leader has judged them again.
-    pub(super) fn set_alert_rule(&mut self, namespace: &str, name: &str, spec: Option<&AlertSpec>) -> ApplyResult {
+    pub(super) fn set_alert(&mut self, namespace: &str, name: &str, spec: Option<&AlertSpec>) -> ApplyResult {
         let Some(spec) = spec.cloned() else {
             self.existing_rule(namespace, name)?;
             self.delete_alerts(namespace, &schema::name_in_rule(name, ""));
@@ -107,7 +107,7 @@ impl Apply<'_> {
         schema::delete_named_rows::<Notification>(self.overlay, namespace, prefix);
     }
 
-    pub(super) fn silence_alert_rule(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
+    pub(super) fn silence_alert(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
         let silenced_until = span.map(|span| self.time.saturating_add(span));
         let rule = AlertRule { silenced_until, ..self.existing_rule(namespace, name)? };
         self.save_rule(namespace, name, Some(&rule));

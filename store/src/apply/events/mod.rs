@@ -41,8 +41,8 @@ impl Apply<'_> {
                 .map(Reply::Events),
             EventAction::SetHook { name, hook } => self.set_hook(namespace, name, hook.as_ref()),
             EventAction::SetSource { name, source } => self.set_source(namespace, name, source.as_ref()),
-            EventAction::SetAlert { name, spec } => self.set_alert_rule(namespace, name, spec.as_ref()),
-            EventAction::SilenceAlert { name, span } => self.silence_alert_rule(namespace, name, *span),
+            EventAction::SetAlert { name, spec } => self.set_alert(namespace, name, spec.as_ref()),
+            EventAction::SilenceAlert { name, span } => self.silence_alert(namespace, name, *span),
             EventAction::InstallPlugin { name, version, module } => {
                 self.install_plugin(namespace, name, version, module)
             }

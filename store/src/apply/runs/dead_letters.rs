@@ -135,7 +135,7 @@ impl Apply<'_> {
     }
 
     /// Purges dead letters. Ignores runs of other namespaces.
-    pub fn purge_dead_letters(&mut self, namespace: &str, runs: &[RunId]) -> ApplyResult {
+    pub fn forget_dead(&mut self, namespace: &str, runs: &[RunId]) -> ApplyResult {
         self.check_namespace(namespace)?;
         let mut done = 0;
         for id in runs {

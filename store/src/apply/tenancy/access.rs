@@ -371,7 +371,7 @@ impl Apply<'_> {
 
     /// Replaces encrypted values in one version of a task with their re-encrypted forms. Replies with the number of
     /// values found and replaced.
-    pub fn reseal_task_secrets(&mut self, task: TaskId, version: u32, sealed: &[(String, String)]) -> ApplyResult {
+    pub fn seal_task(&mut self, task: TaskId, version: u32, sealed: &[(String, String)]) -> ApplyResult {
         let Some(mut spec) = schema::spec(&self.read(), task, version)? else { return Ok(Reply::Lines { done: 0 }) };
         let mut done = 0;
         for (_, text) in spec.secrets_mut(self.cached.globals.level) {

@@ -125,7 +125,7 @@ impl Apply<'_> {
 
     /// Starts deleting a namespace. Separate commands delete its tasks and runs first. Its idempotency keys and workers
     /// are removed here, up to `max_keys` of each per call.
-    pub fn remove_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> ApplyResult {
+    pub fn delete_namespace(&mut self, name: &str, force: bool, max_keys: u32) -> ApplyResult {
         self.check_namespace(name)?;
         if name == DEFAULT_NAMESPACE {
             return reject(Code::InvalidField, "the default namespace cannot be deleted");

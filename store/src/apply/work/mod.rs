@@ -257,7 +257,7 @@ impl Apply<'_> {
         }
     }
 
-    pub fn handle_heartbeat(&mut self, heartbeat: &Beat) -> ApplyResult {
+    pub fn handle_beat(&mut self, heartbeat: &Beat) -> ApplyResult {
         self.check_namespace(&heartbeat.worker.namespace)?;
         self.touch_worker_if_stale(&heartbeat.worker)?;
         let mut expiries = LeaseExpiries::new();

@@ -165,7 +165,7 @@ impl Apply<'_> {
         schema::put_claim(self.overlay, &key, slot as u8, &ClaimRow { runs, since });
     }
 
-    pub fn handle_touch_workers(&mut self, workers: &[(WorkerName, AboutWorker)]) -> ApplyResult {
+    pub fn hear_workers(&mut self, workers: &[(WorkerName, AboutWorker)]) -> ApplyResult {
         let keys: Vec<Vec<u8>> =
             workers.iter().map(|(worker, _)| schema::worker_key(&worker.namespace, &worker.name)).collect();
         let rows = schema::workers(self.base, &keys)?;
@@ -209,7 +209,7 @@ impl Apply<'_> {
         Ok(Reply::Done)
     }
 
-    pub fn set_worker_mode(
+    pub fn order_worker(
         &mut self,
         worker: &WorkerName,
         order: WorkerOrder,
@@ -224,7 +224,7 @@ impl Apply<'_> {
     }
 
     /// Deletes those of the listed workers that have not been seen for long enough, and replies with their number.
-    pub fn expire_workers(&mut self, workers: &[WorkerName]) -> ApplyResult {
+    pub fn forget_workers(&mut self, workers: &[WorkerName]) -> ApplyResult {
         let mut done = 0;
         for worker in workers {
             let key = schema::worker_key(&worker.namespace, &worker.name);
