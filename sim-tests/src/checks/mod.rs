@@ -19,11 +19,10 @@
 //! - The *final phase* is a fault-free workload at the end of a simulation.
 //! - The *final state* is what the API returns when a history ends.
 
+mod access_kept;
 mod allowances;
-mod api_availability;
 mod as_set_up;
 mod attempt_exclusive;
-mod authorization;
 mod bounded_lateness;
 mod bounds;
 mod calendars;
@@ -32,10 +31,12 @@ mod catch_up_rate;
 mod chronos;
 mod connections;
 mod decided_once;
-mod delivery_availability;
+mod dedup;
+mod delivers_in_calm;
 mod delivery_complete;
 mod delivery_content;
 mod durability;
+mod eased_limits;
 mod election_safety;
 mod events_seen;
 mod exclusive_programs;
@@ -45,9 +46,8 @@ mod fence_after_lease;
 mod fence_monotonic;
 mod finality;
 mod guards;
-mod host_fairness;
+mod host_turns;
 mod housekeeping;
-mod idempotency;
 mod idle_log;
 mod index;
 mod integrity;
@@ -76,12 +76,12 @@ mod outside;
 mod postconditions;
 mod programs_found;
 mod raft_order;
-mod raised_limits;
 mod recovery;
 mod replica_determinism;
 mod report;
 mod run_ends;
 mod same_id;
+mod serves_in_calm;
 mod shard_epochs;
 mod shards_spread;
 mod snapshot_equivalence;
@@ -151,8 +151,8 @@ pub const ALL: &[(&str, Check)] = &[
     ("catch_up_rate", catch_up_rate::check),
     ("liveness", liveness::check),
     ("majority_serves", majority_serves::check),
-    ("serves_in_calm", api_availability::check),
-    ("delivers_in_calm", delivery_availability::check),
+    ("serves_in_calm", serves_in_calm::check),
+    ("delivers_in_calm", delivers_in_calm::check),
     ("operators", operators::check),
     ("no_crash", no_crash::check),
     ("exclusive_work", exclusive_work::check),
@@ -160,13 +160,13 @@ pub const ALL: &[(&str, Check)] = &[
     ("programs_found", programs_found::check),
     ("work_done", work_done::check),
     ("work_found", work_found::check),
-    ("eased_limits", raised_limits::check),
-    ("host_turns", host_fairness::check),
+    ("eased_limits", eased_limits::check),
+    ("host_turns", host_turns::check),
     ("as_set_up", as_set_up::check),
-    ("access_kept", authorization::check),
+    ("access_kept", access_kept::check),
     ("events_seen", events_seen::check),
     ("workflows", workflows::check),
-    ("calendars", calendars::decisions::check),
+    ("calendars", calendars::check),
     ("backfills", calendars::backfills::check),
     ("rollbacks", calendars::rollbacks::check),
     ("triggers", triggers::check),
@@ -180,7 +180,7 @@ pub const ALL: &[(&str, Check)] = &[
 pub const ORACLES: &[(&str, Oracle)] = &[
     (no_lost_fire::NAME, no_lost_fire::check),
     (linearizable::NAME, linearizable::check),
-    (idempotency::NAME, idempotency::check),
+    (dedup::NAME, dedup::check),
     (ledger_balance::NAME, ledger_balance::check),
     (chronos::NAME, chronos::check),
 ];
@@ -190,7 +190,7 @@ pub type Count = fn(&Account) -> Finding;
 
 /// The checkers that judge every task that a scenario defines.
 pub const OUTSIDE: &[(&str, Count)] = &[
-    (outside::due::NAME, outside::due::check),
+    (outside::due_and_run::NAME, outside::due_and_run::check),
     (outside::arrivals::NAME, outside::arrivals::check),
     (outside::in_and_out::NAME, outside::in_and_out::check),
     (outside::undos::NAME, outside::undos::check),

@@ -2,7 +2,7 @@
 //! effects against undos. They judge every task of a scenario, whatever its target and fields.
 
 pub(super) mod arrivals;
-pub(super) mod due;
+pub(super) mod due_and_run;
 pub(super) mod in_and_out;
 #[cfg(test)]
 mod tests;

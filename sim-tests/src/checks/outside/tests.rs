@@ -75,13 +75,13 @@ fn every_occurrence_has_one_run_or_a_reason() {
         |more: &[DefinitionEvent]| [&[created(json!({"schedules": [{"every": "10s"}]})), fired(1, 10)], more].concat();
     let skipped =
         |reason| DefinitionEvent::Skipped { task: TASK, first: second(20), last: second(20), count: 1, reason };
-    assert_eq!(violation(due::NAME, with(&[fired(2, 20)])), None);
-    assert_eq!(violation(due::NAME, with(&[skipped(Reason::Coalesced)])), None);
-    refuses(due::NAME, with(&[]), "has no run");
-    refuses(due::NAME, with(&[fired(2, 20), fired(3, 20)]), "already has a run");
-    refuses(due::NAME, with(&[fired(2, 15), fired(3, 20)]), "none of its occurrences");
-    refuses(due::NAME, with(&[fired(2, 20), fired(3, 30)]), "before that time");
-    refuses(due::NAME, with(&[skipped(Reason::Overlap)]), "does not allow");
+    assert_eq!(violation(due_and_run::NAME, with(&[fired(2, 20)])), None);
+    assert_eq!(violation(due_and_run::NAME, with(&[skipped(Reason::Coalesced)])), None);
+    refuses(due_and_run::NAME, with(&[]), "has no run");
+    refuses(due_and_run::NAME, with(&[fired(2, 20), fired(3, 20)]), "already has a run");
+    refuses(due_and_run::NAME, with(&[fired(2, 15), fired(3, 20)]), "none of its occurrences");
+    refuses(due_and_run::NAME, with(&[fired(2, 20), fired(3, 30)]), "before that time");
+    refuses(due_and_run::NAME, with(&[skipped(Reason::Overlap)]), "does not allow");
 }
 
 #[test]
