@@ -12,6 +12,7 @@
 //! Each family of commands has a module. A handler checks first and writes afterwards, so a rejected command changes
 //! nothing.
 
+mod alerts;
 mod cluster;
 mod context;
 mod correction;
@@ -21,6 +22,7 @@ mod functions;
 mod limits;
 mod notice;
 pub(crate) mod offline;
+mod plugins;
 mod recent;
 mod restore;
 mod retention;

@@ -4,7 +4,6 @@
 //! inbox's cursor on, so that each event meets each candidate exactly once. An event whose few candidates need no
 //! expression fires them in the entry that accepts it.
 
-mod alerts;
 mod delays;
 mod fire;
 mod hooks;
@@ -13,7 +12,6 @@ mod intake;
 mod kept;
 mod listeners;
 mod own;
-mod plugins;
 mod reads;
 mod sources;
 mod tidy;

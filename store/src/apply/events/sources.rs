@@ -16,12 +16,12 @@ const MAX_OLD_TOPICS: usize = 100;
 const MAX_SEEKS: usize = 1000;
 
 impl Apply<'_> {
-    pub(super) fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
+    pub fn named_row<T: NamedRow>(&self, namespace: &str, name: &str) -> StoreResult<Option<T>> {
         schema::named_row(&self.read(), namespace, name)
     }
 
     /// Rejects one more row where there are already `max`.
-    pub(super) fn check_count<T: NamedRow>(&self, namespace: &str, change: Stored, max: usize) -> ApplyResult<()> {
+    pub fn check_count<T: NamedRow>(&self, namespace: &str, change: Stored, max: usize) -> ApplyResult<()> {
         if change == Stored::Created && schema::named_rows::<T>(&self.read(), Some(namespace))?.len() >= max {
             return reject(
                 Code::LimitExceeded,

@@ -2,11 +2,11 @@
 
 use campanile_model::{Code, Plugin, PluginModule, PluginVersion, Rejection, Reply, Stored, limits};
 
-use crate::apply::context::{Apply, ApplyError, ApplyResult, reject};
+use super::context::{Apply, ApplyError, ApplyResult, reject};
 use crate::schema;
 
 impl Apply<'_> {
-    pub(super) fn install_plugin(
+    pub fn install_plugin(
         &mut self,
         namespace: &str,
         name: &str,
@@ -41,7 +41,7 @@ impl Apply<'_> {
         Ok(Reply::Stored(change))
     }
 
-    pub(super) fn delete_plugin(&mut self, namespace: &str, name: &str) -> ApplyResult {
+    pub fn delete_plugin(&mut self, namespace: &str, name: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
         let Some(Plugin { versions }) = self.named_row(namespace, name)? else {
             return reject(Code::PluginNotFound, format!("there is no plug-in {name:?}"));
@@ -51,7 +51,7 @@ impl Apply<'_> {
         Ok(Reply::Stored(Stored::Deleted))
     }
 
-    pub(super) fn delete_plugin_version(&mut self, namespace: &str, name: &str, version: &str) -> ApplyResult {
+    pub fn delete_plugin_version(&mut self, namespace: &str, name: &str, version: &str) -> ApplyResult {
         self.check_namespace(namespace)?;
         let mut plugin: Plugin = self.named_row(namespace, name)?.unwrap_or_default();
         if let Some(position @ 1..) = plugin.versions.iter().position(|(installed, _)| installed.name == version) {

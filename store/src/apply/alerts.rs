@@ -12,7 +12,7 @@ use campanile_model::{
     OwnEventData, OwnEventType, Reply, Rule, RunState, Stored, TaskName, limits,
 };
 
-use crate::apply::context::{Apply, ApplyResult, reject};
+use super::context::{Apply, ApplyResult, reject};
 use crate::effect::Effect;
 use crate::schema::{self, RunBlob};
 
@@ -29,7 +29,7 @@ impl Apply<'_> {
     }
 
     /// A rule that is replaced keeps its alerts until the leader has judged them again.
-    pub(super) fn set_alert(&mut self, namespace: &str, name: &str, spec: Option<&AlertSpec>) -> ApplyResult {
+    pub fn set_alert(&mut self, namespace: &str, name: &str, spec: Option<&AlertSpec>) -> ApplyResult {
         let Some(spec) = spec.cloned() else {
             self.existing_rule(namespace, name)?;
             self.delete_alerts(namespace, &schema::name_in_rule(name, ""));
@@ -87,7 +87,7 @@ impl Apply<'_> {
     }
 
     /// Returns the number of alerts that were removed.
-    pub(super) fn drop_alerts(&mut self, namespace: &str, name: &str, subjects: &[AlertSubject]) -> ApplyResult<u32> {
+    pub fn drop_alerts(&mut self, namespace: &str, name: &str, subjects: &[AlertSubject]) -> ApplyResult<u32> {
         let mut rule = self.existing_rule(namespace, name)?;
         let before = rule.firing;
         for subject in subjects {
@@ -102,12 +102,12 @@ impl Apply<'_> {
     }
 
     /// Deletes the alerts and the notifications whose names start with `prefix`.
-    pub(super) fn delete_alerts(&mut self, namespace: &str, prefix: &str) {
+    pub fn delete_alerts(&mut self, namespace: &str, prefix: &str) {
         schema::delete_named_rows::<Alert>(self.overlay, namespace, prefix);
         schema::delete_named_rows::<Notification>(self.overlay, namespace, prefix);
     }
 
-    pub(super) fn silence_alert(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
+    pub fn silence_alert(&mut self, namespace: &str, name: &str, span: Option<Millis>) -> ApplyResult {
         let silenced_until = span.map(|span| self.time.saturating_add(span));
         let rule = AlertRule { silenced_until, ..self.existing_rule(namespace, name)? };
         self.save_rule(namespace, name, Some(&rule));
@@ -115,12 +115,7 @@ impl Apply<'_> {
     }
 
     /// Returns the number of alerts that have changed.
-    pub(super) fn record_findings(
-        &mut self,
-        namespace: &str,
-        name: &str,
-        findings: &[AlertFinding],
-    ) -> ApplyResult<u32> {
+    pub fn record_findings(&mut self, namespace: &str, name: &str, findings: &[AlertFinding]) -> ApplyResult<u32> {
         let mut rule = self.existing_rule(namespace, name)?;
         let mut changed = 0;
         let may_announce = !rule.is_silenced(self.time);
@@ -214,7 +209,7 @@ impl Apply<'_> {
     }
 
     /// Records how far the recipients are. A repeated command moves none of them, and so counts nothing again.
-    pub(super) fn record_recipients(
+    pub fn record_recipients(
         &mut self,
         namespace: &str,
         name: &str,
@@ -233,7 +228,7 @@ impl Apply<'_> {
     }
 
     /// Returns the number of notifications that were removed.
-    pub(super) fn record_notified(
+    pub fn record_notified(
         &mut self,
         namespace: &str,
         name: &str,
