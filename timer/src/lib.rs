@@ -4,7 +4,6 @@
 //! - [`Calendar`]: a set of days and windows that limits a schedule.
 //! - [`describe`]: a schedule in plain words.
 //! - [`wheel::Wheel`]: a hierarchical timing wheel.
-//! - [`crontab`]: a crontab parser.
 //! - [`zone`]: time zone lookup, in the bundled database only.
 //!
 //! ```
@@ -30,7 +29,6 @@
 
 mod calendar;
 mod cron;
-pub mod crontab;
 mod filter;
 pub mod plan;
 mod repeat;
@@ -39,7 +37,7 @@ mod words;
 pub mod zone;
 
 pub use calendar::Calendar;
-pub use cron::{cron_ambiguity, cron_warning, overridden_zone, unify_zone, zone_in};
+pub use cron::{check_cron, cron_ambiguity, cron_warning, overridden_zone, unify_zone, wrapping_ranges, zone_in};
 pub use filter::Calendars;
 pub use plan::{Anchors, Decided, Moves, NewOccurrences, Plan, following, parse_expression, render, zone_of};
 pub use wheel::Wheel;

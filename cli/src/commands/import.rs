@@ -3,11 +3,10 @@
 //!
 //! Importing again changes only what the crontab changed: [`plan`] finds the task that each line already has.
 
-use campanile_definitions::crontab::task_of;
+use campanile_definitions::crontab::{self, Entry, Job, LineError, task_of};
 use campanile_definitions::documents::read_text;
 use campanile_model::{Code, Dst, Schedule, TaskStatus, Timestamp, limits};
 use campanile_server::{check_definition, unify_urls};
-use campanile_timer::crontab::{self, Entry, Job, LineError};
 use campanile_timer::zone;
 use clap::{Args, Subcommand};
 

@@ -6,14 +6,14 @@ use campanile_client::NamedTask;
 use campanile_definitions::checks::{TriggerGraph, check_fires, check_keys, compile_calendars, triggers};
 use campanile_definitions::documents::to_yaml;
 use campanile_definitions::files::File;
-use campanile_definitions::{self as reader, Kind, Resource, Resources};
+use campanile_definitions::{self as reader, Kind, Resource, Resources, crontab};
 use campanile_model::secrets::has_only_references;
 use campanile_model::{
     CalendarSpec, HttpTarget, Json, Level, Millis, QueueSettings, Rejection, Step, Target, TaskName, TaskSpec,
     TaskStatus, Timestamp, Trigger,
 };
 use campanile_server::check_definition;
-use campanile_timer::{Anchors, crontab};
+use campanile_timer::Anchors;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::scenario::receiver_paths::has_scripted_path;
@@ -84,7 +84,7 @@ impl Definitions {
         for entry in entries {
             match entry {
                 Ok(entry) => {
-                    let mut spec = reader::crontab::task_of(&entry);
+                    let mut spec = crontab::task_of(&entry);
                     replace_secrets(&mut spec, |_| true);
                     let own = campanile_server::definition_warnings(&spec).into_iter().map(|warning| warning.message);
                     let own: BTreeSet<String> = own.chain(entry.sandbox_warnings()).chain(entry.warnings).collect();

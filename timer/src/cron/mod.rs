@@ -137,8 +137,13 @@ pub fn cron_ambiguity(expression: &str) -> Option<String> {
     })
 }
 
+/// Fails if an expression is invalid, or never occurs.
+pub fn check_cron(expression: &str, time_zone: &str, dst: Dst) -> Result<(), Rejection> {
+    Cron::compile(expression, time_zone, dst, 0).map(drop)
+}
+
 /// Returns the ranges of an expression that wrap around the end of their field, such as `22-2`.
-pub(crate) fn wrapping_ranges(expression: &str) -> Vec<String> {
+pub fn wrapping_ranges(expression: &str) -> Vec<String> {
     syntax::fields(expression, 0).map(|fields| fields.wrapping).unwrap_or_default()
 }
 

@@ -213,7 +213,6 @@ proptest! {
     fn no_text_makes_the_parsers_panic(text in "\\PC{0,40}", zone in "\\PC{0,12}") {
         let _ = parse_expression(&text, "UTC", Dst::Vixie);
         let _ = parse_expression("@daily", &zone, Dst::Vixie);
-        let _ = campanile_timer::crontab::parse(&text, "UTC", Dst::Vixie, text.len() % 2 == 0);
     }
 
     #[test]

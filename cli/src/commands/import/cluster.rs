@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_client::{Client, Condition, NamedTask, TaskQuery};
+use campanile_definitions::crontab::{Job, LineError};
 use campanile_model::CRONTAB_LABEL;
 use campanile_model::api::{Change, TaskView};
 use campanile_model::{Code, Counts, Target, TaskId, TaskName, TaskSpec, TaskStatus, Timestamp};
 use campanile_server::{check_definition, hide_secrets, spread_of};
-use campanile_timer::crontab::{Job, LineError};
 use campanile_timer::{Anchors, Plan};
 use serde::Serialize;
 

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use campanile_definitions::crontab::{QUEUE_LABEL, task_for_agents, task_of};
+use campanile_definitions::crontab::{Entry, Job, QUEUE_LABEL, shell_line, task_for_agents, task_of};
 use campanile_model::{CRONTAB_LABEL, Code, Delivery, ExecTarget, Schedule, Target, TaskSpec, Timestamp, limits};
 use campanile_server::{hide_secrets, unify_urls};
-use campanile_timer::crontab::{Entry, Job, shell_line};
 
 use super::super::definition::switch_target_kind;
 use super::super::failure::Failure;

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, anyhow, bail};
+use campanile_definitions::crontab;
 use campanile_definitions::files::{self, File};
 use campanile_model::Timestamp;
-use campanile_timer::crontab;
 use clap::Args;
 
 use super::case::Case;

@@ -4,7 +4,6 @@
 use campanile_model::{ExecTarget, limits};
 
 use super::shell_line;
-use crate::cron;
 
 /// User names that most systems have, and that no program shares.
 pub const WELL_KNOWN_USERS: [&str; 6] = ["root", "nobody", "www-data", "daemon", "ubuntu", "ec2-user"];
@@ -56,7 +55,7 @@ pub fn check_no_time_test(command: &str) -> Result<(), String> {
 
 /// Returns a warning for each range that wraps around the end of its field.
 pub fn wrapping_ranges(expression: &str) -> impl Iterator<Item = String> {
-    cron::wrapping_ranges(expression)
+    campanile_timer::wrapping_ranges(expression)
         .into_iter()
         .map(|range| format!("the range {range:?} wraps around here, but most crons reject it or never match it"))
 }
