@@ -147,11 +147,11 @@ class Function:
     def wait_for_body(self, name):
         wait_for(f"the body of {name!r}", lambda: name in self.bodies())
 
-    def log_until(self, last):
-        """Returns the lines of the run's log, once it has this one."""
+    def log_until(self, last, attempt=1):
+        """Returns the lines of an attempt's log, once it has this one."""
 
         def lines():
-            status, answer = self.node.send("GET", f"{DEFAULT}/runs/{self.id}/logs")
+            status, answer = self.node.send("GET", f"{DEFAULT}/runs/{self.id}/logs?attempt={attempt}")
             found = "".join(line["text"] for line in answer["items"]).splitlines() if status == 200 else []
             return last in found and found
 

@@ -12,12 +12,16 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from support.harness import DEADLINE_SECONDS, HOST, Json
 
+BATCH = "trigger:batch"
+CUT = "cut"
+
 
 @dataclass
 class Call:
     kind: str
     """The end of the path."""
     request: Json
+    """Of a batch, the list of its lines."""
     token: str
     received_at: float
     path: str
@@ -52,7 +56,7 @@ class Proxy(ThreadingHTTPServer):
         self.failures = []
         """The proxy answers the next calls itself with these statuses. `None` cuts the connection."""
         self.refuse = None
-        """A function of a call. The proxy answers with the status that it returns, if any."""
+        """A function of a call. It may return a status for the proxy to answer with, or `CUT` for no answer."""
         self.refuses_as_node = True
         """Such an answer has a node's error body, and not the proxy's own page."""
         self.unknown_field = None
@@ -110,7 +114,8 @@ class Handler(BaseHTTPRequestHandler):
             return False
         kind = self.path.rpartition("/")[2]
         token = self.headers.get("authorization", "").removeprefix("Bearer ")
-        call = Call(kind, json.loads(body or "null"), token, time.monotonic(), self.path, self.is_first)
+        request = list(map(json.loads, body.splitlines())) if kind == BATCH else json.loads(body or "null")
+        call = Call(kind, request, token, time.monotonic(), self.path, self.is_first)
         self.is_first = False
         proxy.recorded.append(call)
         if proxy.failures:
@@ -118,11 +123,13 @@ class Handler(BaseHTTPRequestHandler):
                 self.respond(status, [], b"the proxy has no answer")
             return bool(status)
         if (refuse := proxy.refuse) and (status := refuse(call)):
+            if status == CUT:
+                return False
             if not proxy.refuses_as_node:
                 self.respond(status, [], b"the proxy has no route")
                 return True
-            problem = dict.fromkeys(("type", "title", "code", "detail"), "refused")
-            problem |= {"status": status, "retryable": False}
+            problem = dict.fromkeys(("type", "title", "code", "detail"), "not_found" if status == 404 else "refused")
+            problem |= {"status": status, "retryable": status in (429, 503)}
             self.respond(status, [("content-type", "application/problem+json")], json.dumps(problem).encode())
             return True
         if call.kind in proxy.drop_requests:
@@ -148,7 +155,11 @@ class Handler(BaseHTTPRequestHandler):
             content = response.read()
         call.response = content
         call.status = response.status
-        if call.kind == proxy.drop_response and response.status == 200 and json.loads(content)["runs"]:
+        if (
+            call.kind == proxy.drop_response
+            and response.status == 200
+            and (kind == BATCH or json.loads(content)["runs"])
+        ):
             proxy.drop_response = None
             proxy.dropped = call
             if proxy.drops_silently:

@@ -32,6 +32,7 @@ from worker import EMBEDDED, LANGUAGES, REMOTE, SDKS, Worker, worker_command
 SHORT_LEASE = 6
 """Seconds, for tests that wait for heartbeats or for a lease's end. A worker survives a stall of half of that."""
 LONG_LEASE = 30
+BACKLOG = 20
 EMBEDDED_IDS = itertools.count(4)
 
 
@@ -232,6 +233,25 @@ class Scenario(ExitStack):
 
 def endpoint(node):
     return f"http://{HOST}:{node.workers_port}"
+
+
+def submit_together(scenario, jobs):
+    """Stores the jobs in one write, so that a waiting claim finds them all. Returns their runs."""
+    lines = "\n".join(json.dumps({"task": scenario.task, **job}) for job in jobs)
+    headers = {"content-type": "application/x-ndjson", "idempotency-key": unique()}
+    answers = scenario.node.call("POST", f"{DEFAULT}/tasks/-/trigger:batch", lines.encode(), headers)
+    return [json.loads(answer)["job"]["run"] for answer in answers.splitlines()]
+
+
+def short_jobs(count):
+    return [{"payload": {"do": "echo"}}] * count
+
+
+def do_backlog(scenario):
+    runs = submit_together(scenario, short_jobs(BACKLOG))
+    for run in runs:
+        scenario.ended(run)
+    return runs
 
 
 def wait_for_heartbeats(scenario, proxy, worker, leases):

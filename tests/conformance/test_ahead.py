@@ -8,31 +8,21 @@ import itertools
 import json
 import threading
 
-from scenario import LONG_LEASE, SHORT_LEASE, ClusterCase, in_every_sdk, results, wait_for_heartbeats
+from scenario import (
+    LONG_LEASE,
+    SHORT_LEASE,
+    ClusterCase,
+    do_backlog,
+    in_every_sdk,
+    results,
+    short_jobs,
+    submit_together,
+    wait_for_heartbeats,
+)
 from support.harness import DEADLINE_SECONDS, DEFAULT, unique, wait_for
 
-BACKLOG = 20
 WAITING = 2
 MAY_NOT_WAIT = ({"retry": {"max_attempts": 1}}, {"delivery": "at_most_once"})
-
-
-def submit_together(scenario, jobs):
-    """Stores the jobs in one write, so that a waiting claim finds them all. Returns their runs."""
-    lines = "\n".join(json.dumps({"task": scenario.task, **job}) for job in jobs)
-    headers = {"content-type": "application/x-ndjson", "idempotency-key": unique()}
-    answers = scenario.node.call("POST", f"{DEFAULT}/tasks/-/trigger:batch", lines.encode(), headers)
-    return [json.loads(answer)["job"]["run"] for answer in answers.splitlines()]
-
-
-def short_jobs(count):
-    return [{"payload": {"do": "echo"}}] * count
-
-
-def do_backlog(scenario):
-    runs = submit_together(scenario, short_jobs(BACKLOG))
-    for run in runs:
-        scenario.ended(run)
-    return runs
 
 
 def claimed(call):

@@ -2,16 +2,16 @@
 
 import pytest
 
-from scenario import ClusterCase, in_every_sdk, only_in, results
+from scenario import LONG_LEASE, ClusterCase, in_every_sdk, only_in, results
 from support.harness import wait_for
 
 
-def start_healthy_worker(scenario, hides_disconnects=False):
+def start_healthy_worker(scenario, hides_disconnects=False, lease=LONG_LEASE):
     """Returns a worker that has done one job and waits in a claim with `confirm`, and its proxy."""
     proxy = scenario.start_proxy()
     proxy.hides_disconnects = hides_disconnects
     scenario.trigger("echo")
-    worker = scenario.start_worker(proxy.endpoint)
+    worker = scenario.start_worker(proxy.endpoint, lease=lease)
     wait_for("a claim with confirm", lambda: any(call.request.get("confirm") for call in proxy.calls("claims")))
     return worker, proxy
 
@@ -59,6 +59,25 @@ class Confirm(ClusterCase):
         self.assertNotIn((run, 1), worker.events("start"))
         proxy.drop_requests = set()
         self.assert_runs_once(scenario, run, worker)
+
+    @in_every_sdk
+    def test_a_confirmed_run_with_less_than_half_its_lease_left_waits_for_a_heartbeat(self, scenario):
+        def shorten(call, answer):
+            for claimed in answer["runs"] if call.kind == "claims" else ():
+                claimed["expires_in"] = "29s"
+
+        def note_starts(call):
+            if call.kind == "heartbeats":
+                for item in call.request["runs"]:
+                    starts_before_heartbeat.setdefault(item["run"], worker.events("start"))
+
+        starts_before_heartbeat = {}
+        worker, proxy = start_healthy_worker(scenario, lease=60)
+        proxy.edit = shorten
+        proxy.refuse = note_starts
+        run = scenario.trigger("echo")
+        self.assert_runs_once(scenario, run, worker)
+        self.assertNotIn((run, 1), starts_before_heartbeat[run])
 
     def check_recovery(self, scenario, has_completions):
         worker, proxy = start_healthy_worker(scenario)
@@ -114,7 +133,7 @@ class CleanStops(ClusterCase):
     def test_the_abandoned_poll_takes_no_run(self, scenario):
         self.check_stop(scenario, *start_healthy_worker(scenario, hides_disconnects=True))
 
-    @only_in("typescript", "go")
+    @only_in("python", "typescript", "go")
     def test_nor_does_a_poll_without_confirm(self, scenario):
         scenario.put_task()
         proxy = scenario.start_proxy()

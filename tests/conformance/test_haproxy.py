@@ -11,9 +11,12 @@ from . import (
     test_large,
     test_leader_kill,
     test_leases,
+    test_logs,
     test_outage,
     test_progress,
     test_recovery,
+    test_results,
+    test_sharing,
     test_sync,
     test_throttled,
     test_typed_jobs,
@@ -60,6 +63,10 @@ class Leases(BehindHaproxy, test_leases.Leases):
     pass
 
 
+class Logs(BehindHaproxy, test_logs.Logs):
+    pass
+
+
 class Outage(BehindHaproxy, test_outage.Outage):
     pass
 
@@ -73,6 +80,14 @@ class ProgressOfJobs(BehindHaproxy, test_progress.Jobs):
 
 
 class Recovery(BehindHaproxy, test_recovery.Recovery):
+    pass
+
+
+class Results(BehindHaproxy, test_results.Results):
+    pass
+
+
+class Sharing(BehindHaproxy, test_sharing.Sharing):
     pass
 
 

@@ -5,6 +5,7 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -90,6 +91,20 @@ class Leases(ClusterCase):
         self.assertEqual(worker.events("start"), [(run, 1)])
         scenario.start_worker()
         self.assertEqual(results(scenario.ended(late)), ["succeeded"])
+
+    @over_the_network
+    def test_a_worker_that_an_operator_drains_stops_after_its_runs(self, scenario):
+        run = scenario.trigger_held("wait")
+        proxy = scenario.start_proxy()
+        worker = scenario.start_worker(proxy.endpoint, concurrency=2)
+        worker.wait_for_event("start", run)
+        name = quote(scenario.get(run)["worker"], safe="")
+        wait_for("a known worker", lambda: scenario.node.send("POST", f"{DEFAULT}/workers/{name}/drain")[0] == 200)
+        wait_for("the order", lambda: any(b'"order":"drain"' in call.response for call in proxy.calls("claims")))
+        late = scenario.trigger("echo")
+        scenario.let_finish()
+        self.assertEqual((worker.exit_status(), worker.events("start")), (0, [(run, 1)]))
+        self.assertEqual((results(scenario.ended(run)), scenario.get(late)["state"]), (["succeeded"], "pending"))
 
     @pytest.mark.long
     @in_every_language

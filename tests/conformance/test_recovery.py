@@ -57,7 +57,7 @@ class Recovery(ClusterCase):
         self.assert_runs_once(scenario, worker, run)
 
     def lose_response(self, scenario, kind):
-        """Checks that a run succeeds although a response is lost. Returns that call's request, and the next one."""
+        """Checks that a run succeeds although a response is lost. Returns that request, the next one and the proxy."""
         run = scenario.trigger("echo")
         proxy = scenario.start_proxy()
         proxy.drop_response = kind
@@ -65,21 +65,23 @@ class Recovery(ClusterCase):
         lost = wait_for("the lost response", lambda: proxy.dropped)
         later = wait_for("another call", lambda: [c for c in proxy.calls(kind) if c.received_at > lost.received_at])
         self.assert_runs_once(scenario, worker, run)
-        return lost.request, later[0].request
+        self.assertNotIn("returns", scenario.get(run))
+        return lost.request, later[0].request, proxy
 
     @over_the_network
     def test_a_lost_claim_response_loses_no_run_and_costs_no_attempt(self, scenario):
-        lost, repeated = self.lose_response(scenario, "claims")
+        lost, repeated, proxy = self.lose_response(scenario, "claims")
         self.assertEqual(repeated["claim_id"], lost["claim_id"])
+        wait_for("a new claim id", lambda: proxy.calls("claims")[-1].request["claim_id"] != lost["claim_id"])
 
     @over_the_network
     def test_a_first_heartbeat_is_repeated_if_its_response_is_lost(self, scenario):
-        lost, repeated = self.lose_response(scenario, "heartbeats")
+        lost, repeated, _ = self.lose_response(scenario, "heartbeats")
         self.assertEqual(repeated, lost)
 
     @over_the_network
     def test_a_completion_is_repeated_if_its_response_is_lost(self, scenario):
-        lost, repeated = self.lose_response(scenario, "completions")
+        lost, repeated, _ = self.lose_response(scenario, "completions")
         self.assertEqual(repeated, lost)
 
     @over_the_network

@@ -62,9 +62,12 @@ class TypedJobs(ClusterCase):
     @in_every_sdk
     def test_a_payload_that_no_worker_can_read_fails_in_its_last_attempt(self, scenario):
         scenario.put_task(retry={"max_attempts": 1})
-        scenario.start_script("work", {scenario.task: {"numbers": True}})
+        proxy = scenario.start_proxy()
+        scenario.start_script("work", {scenario.task: {"numbers": True}}, through=proxy)
         [attempt] = scenario.ended(scenario.submit("text"), "failed")["attempts"]
         self.assertIn("payload", attempt["error"])
+        # For the cluster, an error with an unreadable payload is a refusal too.
+        self.assertEqual(proxy.completions()[-1]["failure"], "error" if scenario.language == "rust" else "refused")
 
     def check_producer_deploys_first(self, scenario, jobs, seconds):
         """For this time, the only worker is one that cannot read the jobs."""

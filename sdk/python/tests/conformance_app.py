@@ -1,5 +1,6 @@
 """Does one thing with an app, as a script of tests/conformance describes it, and prints the result."""
 
+import asyncio
 import json
 import os
 import time
@@ -7,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from campanile import App, CampanileError, EnqueueCall, Job, Worker
+from campanile import App, AsyncClient, CampanileError, EnqueueCall, Job, Worker
 
 
 @dataclass
@@ -56,6 +57,20 @@ def declare(app: App, name: str, numbers: bool = False, file: str = "", **option
         app.task(name, **options)(wait)
 
 
+async def trigger_rounds(endpoints: str, rounds: list[list[dict[str, Any]]]) -> list[dict[str, str]]:
+    async def trigger(task: str, payload: Any, priority: int) -> dict[str, str]:
+        try:
+            return {"run": (await client.trigger(task, payload, priority=priority))["run"]}
+        except CampanileError as error:
+            return {"error": str(error)}
+
+    answers: list[dict[str, str]] = []
+    async with AsyncClient(endpoints) as client:
+        for jobs in rounds:
+            answers += await asyncio.gather(*(trigger(**job) for job in jobs))
+    return answers
+
+
 def act(app: App, do: str, task: str = "", **fields: Any) -> Any:
     match do:
         case "sync":
@@ -83,6 +98,8 @@ def run_script(endpoints: str, script: dict[str, Any]) -> None:
         worker = Worker(endpoints, queues=[name])
         worker.task(script["task"])(lambda job: None)
         worker.run()
+    elif script["do"] == "trigger":
+        print(json.dumps({"result": asyncio.run(trigger_rounds(endpoints, script["rounds"]))}))
     else:
         try:
             print(json.dumps({"result": act(app, **script)}))

@@ -28,6 +28,14 @@ function declare(app, { name, queue, every, former_names: formerNames, numbers, 
   });
 }
 
+async function triggerRounds(client, rounds) {
+  const trigger = ({ task, payload, priority }) =>
+    client.trigger(task, payload, { priority }).catch(({ message }) => ({ error: message }));
+  const answers = [];
+  for (const jobs of rounds) answers.push(...(await Promise.all(jobs.map(trigger))));
+  return answers;
+}
+
 export async function runScript(endpoints, script) {
   const { name, tasks = [], force, dry_run: dryRun, move, removed, payloads, key: idempotencyKey } = script;
   const app = new App(endpoints, { name, queue: name });
@@ -49,6 +57,7 @@ export async function runScript(endpoints, script) {
     enqueue: async () => (await task().enqueueMany(payloads, { idempotencyKey })).map(({ id }) => id),
     corrupt: async () => (await task(await payments()).enqueue([new Refund()])).id,
     result: () => task().run(script.run).result(),
+    trigger: () => triggerRounds(app.client, script.rounds),
   };
   try {
     console.log(JSON.stringify({ result: await actions[script.do]() }));

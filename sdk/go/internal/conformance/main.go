@@ -32,7 +32,7 @@ type action struct {
 		Data     any
 		File     string
 	}
-	Fatal bool
+	Fatal, Panic bool
 }
 
 func printEvent(event string, job *campanile.Job) {
@@ -51,6 +51,9 @@ func handle(ctx context.Context, job *campanile.Job, action action) (object, err
 		return output, nil
 	case "fail":
 		if job.Attempt <= action.Times {
+			if action.Panic {
+				panic("asked to fail")
+			}
 			return nil, errors.New("asked to fail")
 		}
 	case "fatal":

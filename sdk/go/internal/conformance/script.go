@@ -25,6 +25,7 @@ type script struct {
 	Removed            campanile.Removed
 	Do, Task, Key, Run string
 	Payloads           []any
+	Rounds             [][]trigger
 }
 
 type refund struct{ order int }
@@ -119,6 +120,8 @@ func (s script) act(ctx context.Context, client *campanile.Client) (any, error) 
 		return ids, nil
 	case "corrupt":
 		return task.Enqueue(ctx, client, []refund{{order: 7}})
+	case "trigger":
+		return triggerRounds(ctx, client, s.Rounds), nil
 	case "result":
 		return task.Result(ctx, client, s.Run)
 	}
