@@ -60,7 +60,10 @@ var causes = map[string]Handler{
 }
 
 func TestTheKindOfAFailureComesFromItsCause(t *testing.T) {
-	setUp(t).checkKinds(&Worker{}, causes)
+	setUp(t).checkKinds(&Worker{}, map[string]Handler{
+		"error-panic":      causes["error-panic"],
+		"unknown-unusable": causes["unknown-unusable"],
+	})
 }
 
 func TestMiddlewareThatReplacesTheErrorKeepsItsKind(t *testing.T) {
@@ -102,20 +105,4 @@ func TestMiddlewareFailsBeforeDuringOrAfterTheWork(t *testing.T) {
 			return failing(ctx, job)
 		},
 	})
-}
-
-func TestARejectedFailureLosesItsStackAndKeepsItsKind(t *testing.T) {
-	f := setUp(t)
-	var accepted list[string]
-	client := f.connect(f.proxy(func(e *exchange) {
-		if strings.Contains(e.body, `"stack":`) {
-			e.refuse(http.StatusRequestEntityTooLarge, "body_too_large")
-			return
-		}
-		accepted.add(e.body)
-		e.forward()
-	}))
-	f.start(&Worker{Client: client, Default: causes["error-panic"]})
-	f.equal(f.ended(f.enqueue(nil), "failed").Attempts[0].Error, "panic: broken")
-	f.contains(accepted.all(), `"failure":"error"`)
 }

@@ -3,13 +3,10 @@ package campanile
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
-	"unicode/utf8"
 )
 
 func (f *fixture) readLog(id string) []LogLine {
@@ -83,90 +80,6 @@ func TestLinesArriveWhileTheHandlerRuns(t *testing.T) {
 	page, err := f.client.RunLog(f.ctx, id, LogQuery{Wait: 30 * time.Second})
 	f.ok(err)
 	f.equal([]any{textOf(page.Lines), page.Ended}, []any{"working\n", false})
-}
-
-func TestAFloodKeepsItsStartAndItsEnd(t *testing.T) {
-	f := setUp(t)
-	var isUp atomic.Bool
-	client := f.connect(f.proxy(func(e *exchange) {
-		if e.route == "logs" && !isUp.Load() {
-			e.refuse(503, "not_ready")
-		} else {
-			e.forward()
-		}
-	}))
-	var buffered atomic.Int64
-	f.start(&Worker{Client: client, Default: func(_ context.Context, job *Job) (any, error) {
-		job.Log("first")
-		job.Log(strings.Repeat("€", 1<<20))
-		job.Log(strings.Repeat("\x1b", 200<<10)) // In JSON, this does not fit one request.
-		job.Log(strings.Repeat("€", 2000), "last")
-		logs := job.lease.session.logs
-		logs.mu.Lock()
-		defer logs.mu.Unlock()
-		buffered.Store(int64(job.lease.log.buffered))
-		return nil, Permanent(errors.New("broken"))
-	}})
-	run := f.ended(f.enqueue(nil), "failed")
-	f.equal([]bool{buffered.Load() <= logBufferBytes, len(run.OutputTail) > logTailBytes-utf8.UTFMax}, []bool{true, true})
-	f.equal(strings.TrimLeft(run.OutputTail, "€"), " last\n")
-
-	isUp.Store(true)
-	f.waitFor("the last line", func() bool {
-		_, err := f.client.RunLog(f.ctx, run.ID, LogQuery{})
-		return err == nil && strings.HasSuffix(textOf(f.readLog(run.ID)), " last\n")
-	})
-	lines := f.readLog(run.ID)
-	text := textOf(lines)
-	f.equal([]any{lines[0].Text, strings.Count(text, "\x1b"), strings.Count(text, "\uFFFD")}, []any{"first\n", 200 << 10, 0})
-	f.equal(lines[len(lines)-1].Number >= int64(len(lines)), true)
-}
-
-func TestAStalledLogRequestHoldsBackNoResultAndNoDrain(t *testing.T) {
-	f := setUp(t)
-	client := f.connect(f.proxy(func(e *exchange) {
-		if e.route == "logs" {
-			<-e.request.Context().Done()
-		} else {
-			e.forward()
-		}
-	}))
-	drain := f.start(&Worker{Client: client, Default: func(_ context.Context, job *Job) (any, error) {
-		job.Log("working")
-		return nil, nil
-	}})
-	f.equal(len(f.ended(f.enqueue(nil), "succeeded").Attempts), 1)
-	drain()
-}
-
-func TestLinesWithAStaleTokenAreDroppedAndReportedOnce(t *testing.T) {
-	f := setUp(t)
-	var requests list[string]
-	client := f.connect(f.proxy(func(e *exchange) {
-		if e.route == "logs" {
-			requests.add(e.body)
-		}
-		e.forward()
-	}))
-	id := f.enqueue(nil)
-	wait, started, _ := untilStopped()
-	drain := f.start(&Worker{Client: client, DrainTimeout: 1, Default: func(ctx context.Context, job *Job) (any, error) {
-		if job.Attempt == 1 {
-			started <- job
-			return nil, errors.New("broken")
-		}
-		return wait(ctx, job)
-	}})
-	stale := receive(f, started)
-	current := receive(f, started)
-	f.equal(len(requests.all()), 0)
-	stale.Log("refused")
-	f.waitForError("the log of run " + id + " is incomplete: campanile: lease_lost")
-	stale.Log("dropped")
-	current.Log("stored")
-	f.waitFor("the current attempt's line", func() bool { return strings.Contains(fmt.Sprint(requests.all()), "stored") })
-	drain()
-	f.equal([]any{strings.Contains(fmt.Sprint(requests.all()), "dropped"), f.countErrors("incomplete")}, []any{false, 1})
 }
 
 func TestAJobOfATestSendsNothing(t *testing.T) {

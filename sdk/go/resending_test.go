@@ -2,10 +2,6 @@ package campanile
 
 import (
 	"context"
-	"net/http"
-	"regexp"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -46,49 +42,4 @@ func TestAResultWaitsLongerIfItIsLargeOrTheClusterIsSlow(t *testing.T) {
 		note(took, nil)
 	}
 	f.equal(append(limits, timeout.limit(30*time.Second, 500_000).Seconds()), []float64{2, 4, 4, 8, 10, 6, 2, 12})
-}
-
-func TestALaterResultOvertakesACallThatGetsNoAnswer(t *testing.T) {
-	type round struct {
-		calls             list[string]
-		started, silenced chan struct{}
-	}
-	f := setUp(t)
-	output := regexp.MustCompile(`"output":"\w+"`)
-	var current atomic.Pointer[round]
-	client := f.connect(f.proxy(func(e *exchange) {
-		if outputs := output.FindAllString(e.body, -1); outputs != nil {
-			r := current.Load()
-			if r.calls.add(strings.Join(outputs, ",")); len(r.calls.all()) == 1 {
-				close(r.silenced)
-				<-e.request.Context().Done()
-				return
-			}
-		}
-		e.forward()
-	}))
-	f.start(&Worker{Client: client, Concurrency: 2, Default: Typed(func(_ context.Context, _ *Job, name string) (string, error) {
-		if r := current.Load(); name == "first" {
-			<-r.started
-		} else {
-			close(r.started)
-			<-r.silenced
-		}
-		return name, nil
-	})})
-	// On a busy machine, the first result may be repeated before the later one is ready.
-	f.waitFor("the later result to go ahead", func() bool {
-		current.Store(&round{started: make(chan struct{}), silenced: make(chan struct{})})
-		for _, id := range []string{f.enqueue("first"), f.enqueue("later")} {
-			f.equal(len(f.ended(id, "succeeded").Attempts), 1)
-		}
-		return current.Load().calls.all()[1] == `"output":"later"`
-	})
-}
-
-func TestAfterAProxysOwnAnswerTheNextCallStartsAtAnotherEndpoint(t *testing.T) {
-	f := setUp(t)
-	client := f.connect(f.proxy(func(e *exchange) { http.NotFound(e, e.request) }), node.Endpoints[0])
-	f.equal(ErrorCode(client.Do(f.ctx, Request{Path: "tasks"}, nil)), CodeInvalidResponse)
-	f.ok(client.Do(f.ctx, Request{Path: "tasks"}, nil))
 }

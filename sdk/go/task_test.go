@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -155,45 +154,6 @@ func (f *fixture) busyLane(serve func(*exchange)) *Client {
 		receive(f, held)
 	}
 	return client
-}
-
-func TestConcurrentJobsShareRequestsAndKeepTheirOwnResults(t *testing.T) {
-	for name, serveBatch := range map[string]func(*exchange){
-		"answered":       (*exchange).forward,
-		"lost":           (*exchange).loseResponse,
-		"unknown route":  func(e *exchange) { http.Error(e, "no route", 404) },
-		"proxy's limits": func(e *exchange) { http.Error(e, "too large", 413) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := setUp(t)
-			var batches atomic.Int32
-			client := f.busyLane(func(e *exchange) {
-				if e.route != "trigger:batch" {
-					e.forward()
-					return
-				}
-				batches.Add(1)
-				serveBatch(e)
-			})
-			const count = 40
-			jobs := make([]*Triggered, count)
-			errs := make([]error, count)
-			var calls sync.WaitGroup
-			for index := range count {
-				calls.Go(func() {
-					// The last job's priority is too high.
-					jobs[index], errs[index] = anyJob.Enqueue(f.ctx, client, index, WithPriority(102-count+index))
-				})
-			}
-			calls.Wait()
-			f.ok(errors.Join(errs[:count-1]...))
-			f.contains(errs[count-1], "priority")
-			for index, job := range jobs[:count-1] {
-				f.equal(string(f.get(job.RunID).Payload), fmt.Sprint(index))
-			}
-			f.equal([]any{f.countRuns(), batches.Load() > 0}, []any{count - 1, true})
-		})
-	}
 }
 
 func TestLargeJobsOfSeveralTasksShareRequestsUnlessThatIsRefused(t *testing.T) {

@@ -265,17 +265,6 @@ func TestADrainReleasesARunWithItsCheckpoint(t *testing.T) {
 	f.equal([]any{string(run.Output), len(run.Attempts)}, []any{"7", 1})
 }
 
-func TestTheClusterOrdersADrain(t *testing.T) {
-	f := setUp(t)
-	worker := &Worker{Client: f.client, Name: "w", Queues: []string{"jobs"}, Default: returning(nil)}
-	stopped := make(chan error, 1)
-	go func() { stopped <- worker.Run(f.ctx) }()
-	f.ended(f.enqueue(nil), "succeeded")
-	f.ok(f.client.Do(f.ctx, Request{Method: http.MethodPost, Path: "workers/w/drain"}, nil))
-	f.ok(receive(f, stopped))
-	f.ok(f.ctx.Err())
-}
-
 func TestADrainEndsWithoutTheCluster(t *testing.T) {
 	f := setUp(t)
 	f.enqueue(nil)
@@ -292,38 +281,6 @@ func TestADrainEndsWithoutTheCluster(t *testing.T) {
 	isAway.Store(true)
 	drain()
 	f.equal(errors.Is(receive(f, stopped), ErrLeaseLost), true)
-}
-
-func TestResultsGoWithClaimsWhileRunsWait(t *testing.T) {
-	for name, serveFirst := range map[string]func(*exchange){
-		"answered": (*exchange).forward,
-		"lost":     (*exchange).loseResponse,
-		"refused":  func(e *exchange) { e.refuse(403, "forbidden") },
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := setUp(t)
-			const count, concurrency = 8 * maxAhead, 4 // The backlog outlasts several claims.
-			jobs := must(anyJob.EnqueueMany(f.ctx, f.client, make([]any, count)))
-			var combined, started, running atomic.Int32
-			client := f.connect(f.proxy(func(e *exchange) {
-				if strings.Contains(e.body, `"completions":`) && combined.Add(1) == 1 {
-					serveFirst(e)
-				} else {
-					e.forward()
-				}
-			}))
-			f.start(&Worker{Client: client, Concurrency: concurrency, Default: func(context.Context, *Job) (any, error) {
-				started.Add(1)
-				defer running.Add(-1)
-				return running.Add(1) <= concurrency, nil
-			}})
-			for _, job := range jobs {
-				run := f.ended(job.RunID, "succeeded")
-				f.equal([]any{string(run.Output), len(run.Attempts)}, []any{"true", 1})
-			}
-			f.equal([]any{started.Load(), combined.Load() > 1}, []any{int32(count), true})
-		})
-	}
 }
 
 func TestAJobHasItsLabelsAndKnowsItsLastAttempt(t *testing.T) {

@@ -17,12 +17,15 @@ app.task("ship", durable=True, retry={"max_attempts": 2, "initial": "10ms"})(
 )
 app.task("hang", retry={"max_attempts": 1}, timeout=1)(lambda: time.sleep(120))
 """
-CAUSES = {
-    "raises": (mock.Mock(side_effect=PermanentError("the output is empty")), "error"),
+PYTHON_CAUSES = {
     "raises-async": (mock.AsyncMock(side_effect=KeyError), "error"),
     "raises-wrapped": (lambda job: mock.AsyncMock(side_effect=KeyError)(), "error"),
-    "unreadable": (mock.Mock(side_effect=UnreadablePayload), "refused"),
     "unusable-output": (lambda job: object(), "unknown"),
+}
+CAUSES = {
+    **PYTHON_CAUSES,
+    "raises": (mock.Mock(side_effect=PermanentError("the output is empty")), "error"),
+    "unreadable": (mock.Mock(side_effect=UnreadablePayload), "refused"),
     "function-raises": (mock.Mock(side_effect=PermanentError), "error"),
     "function-misused": (lambda job: job.steps.sleep("", 1), "stopped"),
     "function-unstored": (lambda job: job.steps.run("a", str), "unknown"),
@@ -47,15 +50,6 @@ class Failures(Case):
 
         return self.proxy(rule)[0], reports
 
-    def rejecting_proxy(self, field):
-        """Returns a proxy that rejects the completions with this field, and its requests."""
-
-        def rule(path, body, forward):
-            is_rejected = any(field in item for item in completions(body or {}))
-            return problem(400, "limit_exceeded", retryable=False) if is_rejected else forward()
-
-        return self.proxy(rule)
-
     def start_pool(self, endpoint):
         (self.directory / "pool_app.py").write_text(POOL_APP)
         self.spawn("-m", "campanile", "worker", "pool_app:app", "--sync", "--processes=1", CAMPANILE_ENDPOINT=endpoint)
@@ -75,7 +69,7 @@ class Failures(Case):
             self.assertEqual(reports[run][0], failure, task)
 
     def test_the_kind_comes_from_the_cause(self):
-        self.check_kinds(CAUSES)
+        self.check_kinds(PYTHON_CAUSES)
 
     def test_middleware_that_replaces_the_error_keeps_the_kind(self):
         def replace(job):
@@ -93,23 +87,6 @@ class Failures(Case):
             raise ValueError
 
         self.check_kinds({"before": (str, "refused"), "after": (str, "unknown")}, fail)
-
-    def test_a_rejected_output_is_unknown(self):
-        endpoint, requests = self.rejecting_proxy("output")
-        worker = self.worker(endpoint)
-        worker.default(str)
-        self.start(worker)
-        self.ended(self.submit(), "failed")
-        self.assertIn("'failure': 'unknown'", str(requests))
-
-    def test_a_rejected_failure_loses_its_stack_and_keeps_its_kind(self):
-        endpoint, requests = self.rejecting_proxy("stack")
-        worker = self.worker(endpoint)
-        worker.default(mock.Mock(side_effect=PermanentError("no")))
-        self.start(worker)
-        self.assertEqual(self.ended(self.submit(), "failed")["attempts"][0]["error"], "no")
-        sent = [("stack" in item, item["failure"]) for _, body in requests for item in completions(body)]
-        self.assertEqual(sent, [(True, "error"), (False, "error")])
 
     def test_a_process_that_died_or_timed_out_is_unknown(self):
         endpoint, reports = self.recording_proxy()

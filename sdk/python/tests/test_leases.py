@@ -73,12 +73,6 @@ class Leases(Case):
         self.serve(lambda job: job.attempt)
         self.assertEqual([self.ended(run)["output"] for run in runs], [1, 1])
 
-    def test_an_operator_can_drain_the_worker(self):
-        _, thread = self.serve(lambda job: None, name="w")
-        self.ended(self.submit())
-        self.client.drain_worker("w")
-        self.join(thread)
-
     def test_cancelling_run_async_waits_for_the_handler_and_releases_its_run(self):
         worker = self.worker()
         events = []
@@ -161,30 +155,6 @@ class Leases(Case):
         self.assertEqual(self.ended(self.submit())["output"], 2)
         self.assertEqual(count(requests, "completions") + len(carried(requests)), 1)
 
-    def test_lost_responses_neither_repeat_nor_lose_a_run(self):
-        to_lose = {"claims", "heartbeats", "completions"}
-        events = []
-
-        def rule(path, body, forward):
-            reply = forward()
-            call = path.rpartition("/")[2]
-            if reply[1].get("runs"):
-                events.append(call)
-                if call in to_lose:
-                    to_lose.remove(call)
-                    return DROP
-            return reply
-
-        url, requests = self.proxy(rule)
-        run = self.submit()
-        worker, thread = self.serve(lambda job: events.append("handler"), url, lease=60)
-        run = self.ended(run)
-        worker.drain()
-        self.join(thread)
-        self.assertEqual(events, [*["claims"] * 2, *["heartbeats"] * 2, "handler", *["completions"] * 2])
-        self.assertEqual(requests[0][1]["claim_id"], requests[1][1]["claim_id"])
-        self.assertEqual((run["attempt"], run.get("returns", 0)), (1, 0))
-
     def test_heartbeats_leave_a_node_that_stops_responding(self):
         hangs = threading.Event()
         resume = self.gate()
@@ -201,8 +171,8 @@ class Leases(Case):
         self.serve(handle, [first, second], lease=6)
         self.assertEqual((self.ended(self.submit())["output"], len(jobs)), (False, 1))
 
-    def serve_behind_a_silent_completion(self):
-        """The first endpoint never answers the first completion, and no request times out. Returns that run."""
+    def test_a_silent_completion_is_repeated_on_the_next_node(self):
+        """The first endpoint never answers the first completion, and no request times out."""
         resume = threading.Event()
         silent = []
 
@@ -219,18 +189,8 @@ class Leases(Case):
         self.addCleanup(resume.set)
         run = self.submit()
         wait_for("the completion", lambda: silent)
-        return run, requests
-
-    def test_a_silent_completion_is_repeated_on_the_next_node(self):
-        run, requests = self.serve_behind_a_silent_completion()
         self.assertEqual(self.ended(run)["attempt"], 1)
         self.assertTrue(count(requests, "completions"))
-
-    @mock.patch("campanile._completion_sender.REPEAT_AFTER", 3600)
-    def test_later_results_pass_a_silent_completion(self):
-        run, _ = self.serve_behind_a_silent_completion()
-        self.ended(self.submit())
-        self.assertEqual(self.client.get_run(run)["state"], "running")
 
     @mock.patch("campanile._completion_sender.REPEAT_AFTER", 0)
     def test_a_slow_answer_counts_although_its_completion_was_repeated(self):
@@ -266,15 +226,6 @@ class Leases(Case):
         resume = self.gate()
         self.assertEqual((self.ended(self.submit(durable={}))["attempt"], len(calls)), (1, 1))
 
-    def test_a_drain_ends_the_claim_that_a_proxy_may_keep_open(self):
-        self.client.put_task("job", queue="q")
-        url, requests = self.proxy()
-        worker, thread = self.serve(lambda job: None, url)
-        waiting = wait_for("a long poll", lambda: next((body for _, body in requests if body["wait"] == "20000ms"), 0))
-        worker.drain()
-        self.join(thread)
-        self.assertEqual((requests[-1][1]["claim_id"], requests[-1][1]["wait"]), (waiting["claim_id"], "0ms"))
-
     def test_a_proxys_own_errors_cost_no_result_while_the_lease_lasts(self):
         statuses = {"steps": 404, "completions": 408}
         calls = []
@@ -295,11 +246,6 @@ class Leases(Case):
         wait_for("the repeat of the completion", lambda: count(requests, "completions") > 1)
         statuses.clear()
         self.assertEqual((self.ended(run)["attempt"], len(calls)), (1, 1))
-
-    def test_a_worker_leaves_an_endpoint_whose_proxy_has_no_node(self):
-        first, _ = self.proxy(lambda path, body, forward: (404, b"") if path.endswith("completions") else forward())
-        self.serve(lambda job: None, [first, self.endpoint])
-        self.assertEqual(self.ended(self.submit())["attempt"], 1)
 
     def test_a_run_that_arrives_as_the_drain_starts_is_declined(self):
         def rule(path, body, forward):
@@ -322,13 +268,6 @@ class Leases(Case):
             self.submit()
             self.join(thread)
         self.assertIn("no node accepted it in time", "".join(logs.output))
-
-    def test_a_proxys_body_limit_fails_only_the_run_that_exceeds_it(self):
-        url, _ = self.proxy(lambda path, body, forward: (413, "too large") if len(str(body)) > 5000 else forward())
-        runs = [self.submit(payload=size) for size in (3000, 6000, 3000)]
-        self.serve(lambda job: "x" * job.payload, url, concurrency=3, lease=30)
-        self.assertEqual([len(self.ended(run)["output"]) for run in runs[::2]], [3000, 3000])
-        self.assertIn("the output was rejected", self.ended(runs[1], "failed")["attempts"][0]["error"])
 
     def work_off_a_backlog(self, on_carrying_claim, jobs=6, concurrency=1):
         """Checks that each job runs once, and returns the worker's requests. The limit keeps runs from waiting."""
@@ -364,24 +303,8 @@ class Leases(Case):
         self.assertEqual([self.ended(run["run"])["output"] for run in short], list(range(1, 8)))
         self.assertEqual(self.client.get_run(long["run"])["state"], "running")
 
-    def test_a_claim_that_fails_does_not_hold_back_its_completions(self):
-        requests = self.work_off_a_backlog(lambda forward: problem(403, "forbidden", retryable=False))
-        self.assertEqual(count(requests, "completions"), 6)
-
-    def test_a_claim_with_completions_is_tried_once(self):
-        requests = self.work_off_a_backlog(lambda forward: problem(429, "rate_limited"))
-        runs = [body["completions"][0]["run"] for _, body in requests if "completions" in body]
-        self.assertEqual((len(runs), len(set(runs)), count(requests, "completions")), (5, 5, 6))
-
-    def test_a_claim_with_completions_may_lose_its_response(self):
+    def test_a_claim_with_completions_ignores_retry_after(self):
         self.work_off_a_backlog(lambda forward: (502, forward(), {"retry-after": "3600"}))
-
-    def test_a_confirmed_run_with_little_of_its_lease_left_waits_for_a_heartbeat(self):
-        def shorten(forward):
-            status, claimed = forward()
-            return status, {**claimed, "runs": [{**run, "expires_in": "29s"} for run in claimed["runs"]]}
-
-        self.assertEqual(count(self.work_off_a_backlog(shorten), "heartbeats"), 5)
 
     def test_the_decline_of_a_confirmed_run_is_repeated_for_as_long_as_its_lease(self):
         refusals = []

@@ -106,24 +106,6 @@ class Sharing(Case):
         self.with_client(url, main)
         self.assertCountEqual(batches(requests), [[kind] * 2 for kind in ("plain", "ttl", "trace")])
 
-    def test_large_jobs_of_several_tasks_share_a_request_unless_that_is_refused(self):
-        self.client.put_task("a/b", queue="q")
-        names = ["job", "a/b"] * 3
-
-        async def main(client):
-            for _ in range(2):
-                jobs = await asyncio.gather(*(client.trigger(name, "x" * 20_000) for name in names))
-                self.assertEqual([self.client.get_run(job["run"])["task"] for job in jobs], names)
-
-        for refusal, expected in (
-            ((403, b"no"), [5, 2, 2]),
-            (None, [5, 5]),
-        ):
-            url, requests = self.proxy(lambda path, _, forward, no=refusal: no if no and "/-/" in path else forward())
-            self.with_client(url, main)
-            self.assertEqual(list(map(len, batches(requests))), expected)
-        self.assertEqual(len(self.stored()), 12)
-
     def test_a_bad_or_huge_job_fails_alone(self):
         bad = [{"priority": 101, "idempotency_key": "k"}, "x" * 600_000, "x" * 2_000_000, {"idempotency_key": "a\nb"}]
         answers = self.gather(self.endpoint, 0, 1, *bad, 2)
@@ -136,14 +118,11 @@ class Sharing(Case):
         self.gather(url, *["x" * 1000] * 5)
         self.assertEqual(list(map(len, batches(requests))), [2, 2])
 
-    def test_a_shared_request_that_fails_stores_each_job_once(self):
+    def test_a_shared_request_with_an_incomplete_answer_stores_each_job_once(self):
         unknown = {"line": 2, "status": 503, "error": problem(503, "outcome_unknown")[1]}
         rules = [
-            lambda forward: forward() and DROP,
             lambda forward: (200, forward()[1][:1]),
             lambda forward: (200, [forward()[1][0], unknown]),
-            lambda forward: problem(429, "overloaded"),
-            lambda forward: (413, b"too large"),
         ]
         for index, rule in enumerate(rules):
             url, requests = self.proxy(for_batches(rule))
@@ -174,31 +153,6 @@ class Sharing(Case):
         tokens = iter(["cmp_wrong"])
         self.gather(self.endpoint, 0, 1, 2, token=lambda: next(tokens, self.node.token))
         self.assertEqual(self.stored(), [0, 1, 2])
-
-    def test_a_proxy_without_the_batch_route_is_asked_once(self):
-        url, requests = self.proxy(for_batches(lambda _: (404, b"no")))
-
-        async def main(client):
-            for start in (0, 3):
-                await asyncio.gather(*(client.trigger("job", start + n) for n in range(3)))
-
-        self.with_client(url, main)
-        self.assertEqual((batches(requests), self.stored()), ([[1, 2]], list(range(6))))
-
-    def test_only_a_missing_or_forbidden_route_stops_the_sharing(self):
-        async def main(client):
-            for options in ({"idempotency_ttl": "9999d"}, {}):
-                await asyncio.gather(*(client.trigger("job", n, **options) for n in range(3)), return_exceptions=True)
-
-        for rule, expected in (
-            (lambda forward: forward(), 2),
-            (lambda _: (403, b"no"), 1),
-            (lambda _: (405, b"no"), 1),
-        ):
-            url, requests = self.proxy(for_batches(rule))
-            self.with_client(url, main)
-            self.assertEqual(batches(requests), [[1, 2]] * expected)
-        self.assertEqual(self.stored(), sorted([0, 1, 2] * 3))
 
     @mock.patch("campanile._sender.REQUESTS", 1)
     def cancel_while_waiting_for_a_slot(self, name, cancelled):

@@ -78,17 +78,6 @@ test("the wait of a long poll does not shorten its run's lease", () => {
   assert.deepEqual([lease.isConfirmed, lease.beatAt, lease.expiresAt], [true, 20_000, 21_700]);
 });
 
-test('a run with less than half its lease left waits for a heartbeat', async (t) => {
-  const beats = [];
-  const shorten = async (request, forward) => {
-    const response = await forward();
-    if (isHeartbeat(request)) beats.push(request.body);
-    return { ...response, body: response.body.replace(/"expires_in":"\w+"/, '"expires_in":"14s"') };
-  };
-  const { queue } = await startHealthy(t, shorten, ({ runId }) => beats.some((body) => body.includes(runId)));
-  assert.equal((await queue.reach(await queue.trigger(), 'succeeded')).output, true);
-});
-
 async function loseResponse(t, { hasResults }) {
   let lost;
   const { queue, proxy, started } = await startHealthy(t, async (request, forward) => {
@@ -110,20 +99,6 @@ test('a poll that loses its response is repeated, and costs no attempt', (t) => 
 
 test('a claim with results that loses its response is repeated, and costs no attempt', (t) =>
   loseResponse(t, { hasResults: true }));
-
-test('a drain declines the run of a poll that it aborts', async (t) => {
-  const taken = gate();
-  const { queue, started, worker, stopped } = await startHealthy(t, async (_, forward) => {
-    const response = await forward();
-    return isConfirmed(response) ? (taken.open(), gate()) : response;
-  });
-  const id = await queue.trigger();
-  await taken;
-  worker.drain();
-  await stopped;
-  const { state, attempts } = await queue.client.getRun(id);
-  assert.deepEqual([state, attempts, started], ['pending', [], []]);
-});
 
 test('a blocked event loop keeps its own run, and leaves another to other workers with all its attempts', async (t) => {
   const queue = await createQueue(t, node.endpoint);

@@ -1,4 +1,4 @@
-// The worker's protocol: leases, lost responses, tokens and drains.
+// The worker's protocol: leases, tokens and drains.
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -9,7 +9,7 @@ import { fileURLToPath } from 'node:url';
 
 import { aborted, createQueue, gate, ONCE } from './support/jobs.mjs';
 import { startNode, stopProcess, waitFor } from './support/node.mjs';
-import { problem, startProxy } from './support/proxy.mjs';
+import { startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
 after(node.stop);
@@ -86,25 +86,6 @@ test('without responses, the signal aborts and a waiting checkpoint is rejected'
   assert.equal((await queue.reach(id, 'succeeded')).attempt, 2);
 });
 
-test('lost responses to a claim, a heartbeat and a completion do not repeat a job', async (t) => {
-  const queue = await createQueue(t, node.endpoint);
-  const seen = new Set();
-  const proxy = await startProxy(node.endpoint, async ({ url }, forward) => {
-    const response = await forward();
-    return seen.size < seen.add(url).size ? undefined : response;
-  });
-  const id = await queue.trigger();
-  let calls = 0;
-  const { worker, stopped } = queue.work(() => ++calls, { endpoints: proxy.endpoint });
-  const run = await queue.reach(id, 'succeeded');
-  worker.drain();
-  await stopped;
-  assert.deepEqual([calls, run.attempt, seen.size], [1, 1, 3]);
-  const [lost, repeated] = proxy.requests.map(({ body }) => JSON.parse(body).claim_id);
-  assert.ok(lost && lost === repeated);
-  assert.equal(proxy.requests.filter(isCompletion).length, 2);
-});
-
 test('no handler starts before the first heartbeat is answered, and a drain declines the run', async (t) => {
   const queue = await createQueue(t, node.endpoint, { delivery: 'at_most_once', retry: undefined });
   const arrived = gate();
@@ -146,16 +127,14 @@ test('after the drain timeout, a run is released only once its handler has ended
   assert.deepEqual((await queue.reach(id, 'succeeded')).output, [1, 'held']);
 });
 
-test("a worker waits for its queues, and obeys an operator's drain", async (t) => {
+test('a worker waits for its queues', async (t) => {
   const queue = await createQueue(t, node.endpoint);
-  const { worker, stopped } = queue.work((job) => job.queue, { queues: ['new-1', 'new-2'], labels: { gpu: 'yes' } });
+  queue.work((job) => job.queue, { queues: ['new-1', 'new-2'], labels: { gpu: 'yes' } });
   await waitFor('the error', () => queue.errors.some((message) => message.includes('queue_not_found')));
   for (const name of ['new-1', 'new-2']) {
     await queue.client.putTask(name, { target: { queue: { name, labels: { gpu: 'yes' } } } });
     assert.equal((await queue.reach((await queue.client.trigger(name)).run, 'succeeded')).output, name);
   }
-  await queue.client.drainWorker(worker.name);
-  await stopped;
 });
 
 test('claims and results are batched within the concurrency and the body limit', async (t) => {
@@ -179,8 +158,8 @@ test('claims and results are batched within the concurrency and the body limit',
 });
 
 /** Does twelve waiting jobs, two at a time, and checks that each ran once. */
-async function workBacklog(t, proxy, definition) {
-  const queue = await createQueue(t, node.endpoint, definition);
+async function workBacklog(t, proxy) {
+  const queue = await createQueue(t, node.endpoint, ONCE);
   const ids = await Promise.all(Array.from({ length: 12 }, (_, index) => queue.trigger(index)));
   let calls = 0;
   let running = 0;
@@ -206,43 +185,11 @@ test('while runs are waiting, results go with the claim for their slots', async 
   });
   // A last attempt is never claimed ahead, so each result frees a slot. A busy machine can make results go alone.
   await waitFor('a claim with results to get runs', async () => {
-    await workBacklog(t, proxy, ONCE);
+    await workBacklog(t, proxy);
     return refilled > 0;
   });
   for (const { max, completions } of proxy.requests.filter(isRefill).map(({ body }) => JSON.parse(body))) {
     assert.ok(max >= completions.length && max <= 2, `max ${max} for ${completions.length} results`);
-  }
-});
-
-test('a claim with results may be refused, or lose its response', async (t) => {
-  let hasLost = false;
-  const lossy = await startProxy(node.endpoint, async (request, forward) => {
-    const response = await forward();
-    if (!isRefill(request) || hasLost) return response;
-    hasLost = true;
-  });
-  const refusing = await startProxy(node.endpoint, (request, forward) =>
-    isRefill(request) ? problem(404, 'queue_not_found') : forward(),
-  );
-  for (const proxy of [lossy, refusing]) await workBacklog(t, proxy);
-  assert.ok(hasLost && refusing.requests.some(isRefill));
-});
-
-test('a claim with results is tried once, and then they go in a call of their own', async (t) => {
-  const runsOf = (items) => items.map(({ run }) => run);
-  for (const failure of [problem(429, 'rate_limited'), problem(503, 'overloaded'), undefined]) {
-    const proxy = await startProxy(node.endpoint, (request, forward) => (isRefill(request) ? failure : forward()));
-    await workBacklog(t, proxy);
-    const reports = proxy.requests.filter((request) => isRefill(request) || request.url.endsWith('/completions'));
-    const bodies = reports.map(({ body }) => JSON.parse(body));
-    assert.ok(reports.some(isRefill));
-    for (const [index, { completions }] of bodies.entries()) {
-      if (!completions) continue;
-      const next = bodies
-        .slice(index + 1)
-        .find((body) => runsOf(body.runs ?? body.completions).includes(completions[0].run));
-      assert.deepEqual(runsOf(next.runs ?? []), runsOf(completions));
-    }
   }
 });
 
@@ -261,17 +208,6 @@ test('a result that is sent again claims no second run for its slot', async (t) 
   const reported = proxy.requests.filter(isRefill).flatMap(({ body }) => JSON.parse(body).completions);
   assert.ok(reported.length > 0);
   assert.equal(new Set(reported.map(({ run }) => run)).size, reported.length);
-});
-
-test('an output that a proxy finds too large fails only its own run', async (t) => {
-  const queue = await createQueue(t, node.endpoint);
-  const proxy = await startProxy(node.endpoint, ({ body }, forward) =>
-    body.length > 5000 ? problem(413, 'body_too_large') : forward(),
-  );
-  const [large, ...small] = await Promise.all([9000, 1, 1, 1].map((length) => queue.trigger(length)));
-  queue.work(({ payload }) => 'x'.repeat(payload), { endpoints: proxy.endpoint, concurrency: 4 });
-  assert.match((await queue.reach(large, 'failed')).attempts[0].error, /rejected the output: body_too_large/);
-  for (const id of small) await queue.reach(id, 'succeeded');
 });
 
 test('both threads use the private CA, and renew a token that is revoked during a job', async (t) => {

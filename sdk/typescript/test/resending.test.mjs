@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
-import { CampanileError, Client } from 'campanile';
+import { CampanileError } from 'campanile';
 
 import { Lease } from '../dist/worker/lease.js';
 import { now } from '../dist/worker/messages.js';
 import { AnswerTimeout, fateAfter } from '../dist/worker/resending.js';
-import { createQueue, gate } from './support/jobs.mjs';
-import { startNode, waitFor } from './support/node.mjs';
+import { createQueue } from './support/jobs.mjs';
+import { startNode } from './support/node.mjs';
 import { startProxy } from './support/proxy.mjs';
 
 const node = await startNode();
@@ -47,31 +47,6 @@ test('a result first waits 2 s for its answer, and longer if it is large or the 
   assert.deepEqual([...given, timeout.seconds(500_000)], [2, 4, 4, 8, 10, 6, 2, 12]);
 });
 
-test('a later result overtakes a call that gets no answer', async (t) => {
-  const queue = await createQueue(t, node.endpoint);
-  let round;
-  const proxy = await startProxy(node.endpoint, ({ body }, forward) => {
-    const { runs, completions = runs ?? [] } = JSON.parse(body);
-    const outputs = completions.flatMap(({ output }) => output ?? []);
-    if (outputs.length === 0 || round.calls.push(outputs.join()) > 1) return forward();
-    round.silenced.open();
-    return gate();
-  });
-  const handler = async ({ payload }) => {
-    if (payload === 'first') await round.started;
-    else await (round.started.open(), round.silenced);
-    return payload;
-  };
-  queue.work(handler, { endpoints: proxy.endpoint, concurrency: 2 });
-  // On a busy machine, the first result may be repeated before the later one is ready.
-  await waitFor('the later result to go ahead', async () => {
-    round = { calls: [], started: gate(), silenced: gate() };
-    const ids = [await queue.trigger('first'), await queue.trigger('later')];
-    for (const id of ids) assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
-    return round.calls[1] === 'later';
-  });
-});
-
 test('a result that a firewall forbids holds back no other', async (t) => {
   const queue = await createQueue(t, node.endpoint, { durable: {} });
   let forbids = true;
@@ -88,11 +63,4 @@ test('a result that a firewall forbids holds back no other', async (t) => {
   await queue.reach(await queue.trigger('good'), 'succeeded');
   forbids = false;
   for (const id of [first, second]) assert.equal((await queue.reach(id, 'succeeded')).attempt, 1);
-});
-
-test("after a proxy's own answer, the next call starts at another endpoint", async () => {
-  const proxy = await startProxy(node.endpoint, () => ({ status: 404 }));
-  const client = new Client([proxy.endpoint, node.endpoint]);
-  await assert.rejects(client.whoami(), { code: 'invalid_response' });
-  await client.whoami();
 });

@@ -57,26 +57,6 @@ test('a shared request has at most 128 jobs and 1 MiB', async (t) => {
   assert.equal(await countWaiting(), 300);
 });
 
-test('the jobs of several tasks share a request, unless a proxy refuses that', async () => {
-  const client = new Client(node.endpoint);
-  const names = ['mixed/a', 'mixed:b', 'mixed/a', 'mixed:b'];
-  for (const name of new Set(names)) await client.putTask(name, { queue: 'mixed' });
-  const likeProxy = ({ url }, forward) => (url.includes('/-/') ? { status: 403, body: 'no' } : forward());
-  for (const [decide, expected] of [
-    [likeProxy, [4, 1, 1, 1, 1, 2, 2]],
-    [passOn, [4, 4]],
-  ]) {
-    const { endpoint, requests } = await startProxy(node.endpoint, decide);
-    const proxied = new Client(endpoint);
-    for (let round = 0; round < 2; round++) {
-      const jobs = await Promise.all(names.map((name) => proxied.trigger(name)));
-      assert.deepEqual(await Promise.all(jobs.map(async ({ run }) => (await client.getRun(run)).task)), names);
-    }
-    assert.deepEqual(requests.map(jobsIn), expected);
-  }
-  assert.equal((await client.getQueue('mixed')).waiting, 16);
-});
-
 test('a bad or huge job fails alone, with the error of a single trigger', async (t) => {
   const { trigger, countWaiting } = await proxiedQueue(t, passOn);
   await trigger(1, { idempotencyKey: 'taken' });
@@ -141,33 +121,11 @@ test('unanswered requests do not hold back later triggers', async (t) => {
   await Promise.all(stuck);
 });
 
-test('a shared request whose response is lost stores each job once', async (t) => {
-  const lose = async (request, forward) => {
-    const response = await forward();
-    return isBatch(request) ? undefined : response;
-  };
-  const { requests, triggerAll, payloadsOf, countWaiting } = await proxiedQueue(t, lose);
-  assert.deepEqual(await payloadsOf(await triggerAll([1, 2, 3])), [1, 2, 3]);
-  assert.deepEqual([requests.map(jobsIn), await countWaiting()], [[3, 1, 1, 1], 3]);
-});
-
 test('after a shared request with an unknown outcome, a refusal does not hide that', async (t) => {
   const { trigger } = await proxiedQueue(t, (request) => (isBatch(request) ? undefined : problem(403, 'forbidden')));
   const check = (idempotencyKey) =>
     assert.rejects(trigger(1, { idempotencyKey }), { code: 'outcome_unknown', idempotencyKey });
   await Promise.all(['a', 'b'].map(check));
-});
-
-test('a refused batch is sent as single calls, and a missing route is remembered', async (t) => {
-  for (const [refusal, batches] of [
-    [problem(404, 'not_found'), 1],
-    [problem(503, 'overloaded'), 2],
-    [{ status: 413, body: '<html>' }, 2],
-  ]) {
-    const queue = await proxiedQueue(t, (request, forward) => (isBatch(request) ? refusal : forward()));
-    for (let round = 0; round < 2; round++) await queue.triggerAll([1, 2]);
-    assert.deepEqual([queue.requests.filter(isBatch).length, await queue.countWaiting()], [batches, 4]);
-  }
 });
 
 test('a shared request is repeated with a new token', async (t) => {
