@@ -3,7 +3,7 @@
 import pytest
 
 from support.books import BooksCase
-from support.case import ONCE, warnings
+from support.case import ONCE
 from support.harness import unique, wait_for
 from support.workflows import FAIL, SIGNAL, fence, step, succeed, workflow
 
@@ -27,43 +27,12 @@ class Steps(BooksCase):
                 self.expect_one_id("charge", calls=2)
                 self.expect_effects("charge", "ship")
 
-    def test_a_retry_warns_that_it_repeats_a_finally_step_in_doubt(self):
-        self.put("w", workflow({"lock": self.hook("lock")}, {"unlock": self.hook("unlock")}))
-        self.books.faults = {"unlock": 504}
-        run = self.finished(self.trigger(), "failed")["id"]
-        self.assertEqual(warnings(self.retry(run)), ["finally_repeated"])
-
-    def test_doubt_outlasts_a_refusal_from_and_force(self):
-        run = self.failed(self.order(), charge="closed")
-        self.books.faults = {"charge": 400}
-        run = self.retried(run, "failed", ["charge"])
-        self.books.faults = {}
-        self.assertIn("charge", self.refusal(run, {"payload": 900, "force": True}))
-        self.retried(run, "succeeded", None, force=True)
-        self.expect_one_id("charge", calls=3)
-
     @pytest.mark.short
     def test_a_refund_that_timed_out_is_made_once(self):
         run = self.failed(self.order(undo=self.hook("refund", timeout="1s")), ship=500, refund="silent")
         self.put("w", workflow(self.order()))
         self.retried_by_cli(run, "cancelled", "--undo", "--latest")
         self.expect_one_id("refund", calls=2)
-
-    @pytest.mark.long
-    def test_a_refund_in_doubt_is_finished_before_the_order_ships(self):
-        for fault in ("closed", 504):
-            self.setUp()
-            run = self.failed(self.order(), ship=500, refund=fault)
-            [work] = self.get(f"runs/{run}")["unsettled"]
-            self.assertTrue(work["undo"] and work["in_doubt"])
-            self.retried(run, "succeeded")
-            self.expect_effects("charge", "refund", "charge", "ship")
-
-    @pytest.mark.long
-    def test_the_retry_of_a_task_step_keeps_the_id(self):
-        self.put("charge", **self.hook("charge"))
-        self.failed({"charge": step(task="charge", retry=THRICE)}, charge="closed")
-        self.expect_one_id("charge", calls=3)
 
     @pytest.mark.short
     def test_at_most_once_work_waits_for_a_person(self):

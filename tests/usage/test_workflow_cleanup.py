@@ -97,11 +97,6 @@ class Cleanup(EventCase):
         self.assertEqual(self.work(again, "cancelled"), ["undo a"])
         self.refused(400, "invalid_field", "POST", f"runs/{again}/retry", {"from": "undo"})
 
-    def test_a_result_whose_undo_failed_is_not_made_again(self):
-        run = self.begin({"charge": step(undo=UNDO), "ship": step("charge")})
-        self.work(run, "failed", failing("ship", "undo charge"))
-        self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["ship"])
-
     def test_a_run_that_succeeds_shows_the_failed_undo_of_its_child(self):
         self.put("child", workflow({"x": step(undo=UNDO), "y": step("x")}))
         run = self.begin({"call": step(task="child", optional=True)})

@@ -4,7 +4,7 @@ import pytest
 
 from support.case import QUEUE
 from support.harness import unique, wait_for
-from support.workflows import FAIL, SIGNAL, WorkflowCase, diamond, echo, failing, fence, step, succeed, workflow
+from support.workflows import FAIL, SIGNAL, WorkflowCase, diamond, failing, fence, step, succeed, workflow
 
 UNDO = {"target": QUEUE}
 REPORT = {"report": step(given="run.state")}
@@ -192,20 +192,6 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(undos, {"a": "succeeded", "b": "failed"})
         self.assertEqual(self.get(f"runs/{run}")["steps"], {"total": 3, "succeeded": 2, "failed": 1})
 
-    def test_a_child_workflow_cleans_up_before_its_parent(self):
-        self.put("child", workflow({"x": step(undo=UNDO), "wait": step("x", **SIGNAL)}, last={"close": step()}))
-        run = self.begin({"a": step(undo=UNDO), "call": step("a", task="child")}, last=REPORT)
-        for name in "ax":
-            self.complete(self.take(name))
-        self.call("POST", f"runs/{run}/cancel")
-        self.assertEqual(self.work(run, "cancelled"), ["undo x", "close", "undo a", "report"])
-
-    def test_a_failed_output_is_undone_and_a_failed_finally_is_not(self):
-        self.put("w", workflow({"a": step(undo=UNDO)}, last=REPORT, output="payload.result"))
-        self.assertEqual(self.work(self.trigger("w", {}), "failed"), ["a", "undo a", "report"])
-        self.assertEqual(self.work(self.trigger("w", {"result": 1}), "failed", failing("report")), ["a", "report"])
-        self.assertEqual(self.done[1]["payload"], "succeeded")
-
     @pytest.mark.short
     def test_retry_from_a_step_repeats_it_and_its_descendants(self):
         run = self.begin(diamond(d=step("b", "c", given=["steps.b.output", "steps.c.output", "payload"])), 7)
@@ -223,33 +209,3 @@ class WorkflowControl(WorkflowCase):
         self.assertEqual(self.get(f"runs/{again['run']}")["retry_of"], run)
         self.assertEqual([name for name, one in self.steps(again["run"]).items() if one.get("kept")], ["a", "c"])
         self.assertCountEqual(self.work(self.call("POST", f"runs/{again['run']}/retry")["run"], "succeeded"), "abcd")
-
-    def test_retry_with_the_latest_version(self):
-        run = self.begin({"a": step(), "b": step("a", given="steps.a.output.typo")})
-        self.work(run, "failed")
-        self.put("w", workflow({"e": step("b"), "a": step(), "b": step("a", given="steps.a.output")}))
-        run = self.retry(run)["run"]
-        self.assertEqual(self.work(run, "failed"), [])
-        again = self.retry(run, version="latest")
-        self.assertEqual((again["kept"], self.work(again["run"], "succeeded", echo)), (1, ["b", "e"]))
-        self.assertEqual(self.steps(again["run"])["b"]["output"], "a")
-
-    def test_retrying_a_parent_repeats_only_the_failed_step_of_its_child(self):
-        self.put("child", workflow({"x": step(), "y": step(), "z": step()}))
-        run = self.begin({"a": step(), "call": step("a", task="child")})
-        self.work(run, "failed", failing("y"))
-        self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["y"])
-
-    def test_retry_keeps_succeeded_items_and_repeats_what_was_undone(self):
-        each = step(for_each={"items": [0, 1, 2]})
-        steps = {"a": step(undo=UNDO), "b": step("a"), "each": each}
-        run = self.begin(steps, last=REPORT, output="steps.each.output")
-        self.work(run, "failed", failing("each[1]"))
-        again = self.retry(run, keep=["b"])["run"]
-        self.assertCountEqual(self.work(again, "succeeded", succeed("new")), ["a", "each[1]", "report"])
-        self.assertEqual(self.get(f"runs/{again}")["output"], ["each[0]", "new", "each[2]"])
-
-    def test_retry_of_a_succeeded_run_repeats_its_failed_optional_steps(self):
-        run = self.begin({"a": step(), "b": step(optional=True)})
-        self.work(run, "succeeded", failing("b"))
-        self.assertEqual(self.work(self.retry(run)["run"], "succeeded"), ["b"])

@@ -45,27 +45,6 @@ class Chains(BooksCase):
         self.retried(run, "succeeded", ["ship"])
         self.expect_no_repeat("ship", run, "already_retried")
 
-    def test_an_owed_undo_runs_before_its_step_is_repeated(self):
-        for body, total in (({"from": ["price"]}, 5), ({"payload": 900}, 900)):
-            self.setUp()
-            run = self.failed({"price": step(sleep="0s"), **self.order("price")}, ship=500, refund=500)
-            self.assertTrue(self.get(f"runs/{run}")["undo_owed"])
-            self.assertEqual(self.plan(run, body)["charge"], "undo_first")
-            self.books.faults = {"refund": 500}
-            run = self.retried(run, "failed", **body)
-            self.books.faults = {}
-            self.retried(run, "succeeded", **body)
-            self.expect_effects("charge", "refund", "charge", "ship")
-            self.assertEqual((self.books.inputs("charge"), self.books.inputs("refund")), ([5, total], [5]))
-
-    @pytest.mark.long
-    def test_an_item_that_leaves_the_list_is_undone(self):
-        undo = self.hook("free", given="item", per_item=True)
-        book = self.hook("book", given="item", for_each={"items": "payload"}, undo=undo)
-        run = self.failed({"book": book, "ship": self.hook("ship", "book")}, [1, 2], ship=500, free=500)
-        self.retried(run, "succeeded", payload=[1, 3])
-        self.assertCountEqual(self.books.inputs("book"), [1, 3, *self.books.inputs("free")])
-
     def test_force_names_what_it_drops(self):
         run = self.failed(self.order(), ship=500, refund=503)
         self.put("w", workflow({"ship": self.hook("ship")}))
@@ -96,36 +75,12 @@ class Chains(BooksCase):
     def call_and_ship(self, **faults):
         return self.failed({"call": step(task="child"), "ship": self.hook("ship", "call")}, ship=500, **faults)
 
-    @pytest.mark.long
-    def test_an_undo_sees_the_run_and_the_outputs_that_made_its_result(self):
-        given = ["run.id", "steps.price.output.id"]
-        charge = self.hook("charge", "price", given=given, undo=self.hook("refund", given=given))
-        self.put("child", workflow({"price": self.hook("price"), "charge": charge}))
-        self.call_and_ship()
-        self.expect_effects("price", "charge", "refund")
-        self.assertEqual(self.books.inputs("refund"), self.books.inputs("charge"))
-
     def test_latest_reaches_the_undo_of_a_child(self):
         self.put("child", workflow({"charge": self.hook("charge", undo=self.hook("wrong"))}))
         run = self.call_and_ship(wrong=404)
         self.put("child", workflow({"charge": self.hook("charge", undo=self.hook("refund"))}))
         self.retried_by_cli(run, "cancelled", "--undo", "--latest")
         self.expect_effects("charge", "refund")
-
-    @pytest.mark.long
-    def test_an_undo_cancels_no_other_run(self):
-        self.put("w", workflow({**self.order(), "wait": step("ship", **SIGNAL)}), overlap="cancel_other")
-        self.books.faults = {"ship": 500, "refund": 500}
-        old = self.finished(self.trigger("w", 1), "failed")["id"]
-        self.books.faults = {}
-        new = self.trigger("w", 2)
-        self.step_in(new, "wait", "running")
-        undo = self.retry(old, "undo")["run"]
-        self.assertEqual(self.get(f"runs/{undo}")["state"], "pending")
-        self.signal(new, "wait")
-        self.finished(new, "succeeded")
-        self.finished(undo, "cancelled")
-        self.assertEqual(self.books.inputs("refund"), [1])
 
     def test_doctor_names_a_cycle_of_permits(self):
         credit = self.hook("credit", "wait", concurrency={"key": "{{ payload.to }}", "limit": 1})

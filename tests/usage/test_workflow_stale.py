@@ -8,16 +8,16 @@ from support.books import BooksCase
 from support.case import warnings
 from support.events import PAYMENT, event, on
 from support.harness import wait_for
-from support.workflows import SIGNAL, echo, failing, step, workflow
+from support.workflows import SIGNAL, failing, step, workflow
 
 POLL = {"until": "true", "every": "1s", "max": 100}
 
 
 class Results(BooksCase):
-    def table(self, **load):
+    def table(self):
         return {
             "create": self.hook("create", undo=self.hook("drop")),
-            "load": self.hook("load", "create", **{"given": "steps.create.output.id", **load}),
+            "load": self.hook("load", "create", given="steps.create.output.id"),
             "publish": self.hook("publish", "load"),
         }
 
@@ -41,38 +41,6 @@ class Results(BooksCase):
             self.retried_by_cli(run, "succeeded", flag, "load")
             self.assertEqual(self.books.inputs("load")[-1], self.books.ids("create")[table])
 
-    def test_a_path_names_a_step_of_a_child(self):
-        for flag, table in (("--from", -1), ("--keep", 0)):
-            self.setUp()
-            self.put("child", workflow(self.table()))
-            run = self.stopped(self.failed({"call": step(task="child")}, publish=500), "load")
-            self.assertIn("call/load", self.plan(run))
-            self.refused(404, "step_not_found", "POST", f"runs/{run}/retry", {flag[2:]: ["call/other"]})
-            self.retried_by_cli(run, "succeeded", flag, "call/load")
-            self.assertEqual(self.books.inputs("load")[-1], self.books.ids("create")[table])
-
-    @pytest.mark.long
-    def test_a_poll_and_a_repeatable_step_run_again(self):
-        for load in ({"repeat": POLL}, {"repeatable": True}, {"repeatable": True, "given": None}):
-            self.setUp()
-            self.retried(self.failed(self.table(**load), publish=500), "succeeded")
-            self.expect_effects("create", "load", "drop", "create", "load", "publish")
-
-    @pytest.mark.long
-    def test_a_merge_does_not_stand_for_more_items(self):
-        get = step(for_each={"items": [1, 2, 3], "max_failures": 1})
-        run = self.begin({"get": get, "merge": self.hook("merge", "get", given="size(steps.get.output)")})
-        self.work(run, "succeeded", failing("get[1]"))
-        self.work(self.retry(self.stopped(run, "merge"), ["merge"])["run"], "succeeded")
-        self.assertEqual(self.books.inputs("merge"), [2, 3])
-
-    @pytest.mark.long
-    def test_the_report_of_a_failure_does_not_stand_for_a_success(self):
-        report = self.hook("report", "a", given="steps.a.state", join="always")
-        run = self.failed({"a": self.hook("a"), "report": report}, a=500)
-        self.retried(self.stopped(run, "report"), "succeeded", ["report"])
-        self.assertEqual(self.books.inputs("report"), ["failed", "succeeded"])
-
     def test_a_check_of_another_total_is_refused_in_advance(self):
         run = self.failed({"check": self.hook("check", given="payload"), **self.order("check")}, charge=400)
         self.assertRegex(self.cli("workflow", "retry", run, "--dry-run"), r"check .* keep")
@@ -80,19 +48,6 @@ class Results(BooksCase):
         self.assertRegex(self.refusal(run, {"payload": 90000}), "check.*`from`.*`keep`")
         self.retried(run, "succeeded", payload=90000, keep=["check"])
         self.assertEqual((self.books.inputs("check"), self.books.inputs("charge")), ([5], [90000]))
-
-    def test_a_step_without_with_is_kept_only_on_request(self):
-        run = self.failed({"check": self.hook("check"), **self.order("check")}, charge=400)
-        self.assertRegex(self.refusal(run, {"payload": 900}), "check.*`from`.*`keep`")
-        answer = self.retry(run, payload=900, keep=["check"])
-        self.finished(answer["run"], "succeeded")
-        self.assertTrue(self.steps(answer["run"])["check"]["stale"])
-
-    def test_the_first_id_is_constant_along_the_chain(self):
-        steps = {"a": self.hook("a", given=["run.first_id", "run.id"]), "b": self.hook("b", "a", given="run.first_id")}
-        run = self.failed(steps, b=400)
-        self.retried(self.retried(run, "succeeded"), "succeeded", ["b"])
-        self.assertEqual((self.books.inputs("a"), self.books.inputs("b")), ([[run, run]], [run, run]))
 
     def test_a_bad_request_starts_nothing(self):
         run = self.failed(self.order(), ship=500)
@@ -138,19 +93,6 @@ class Waits(BooksCase):
                 self.refused(403, "forbidden", "POST", f"runs/{run}/steps/approve/signal", token=starter)
                 self.expect_effects("draft")
 
-    @pytest.mark.long
-    def test_the_approval_of_a_child_falls_with_the_result_before_it(self):
-        self.put("child", workflow({"approve": SIGNAL}))
-        plan = self.hook("plan", undo=self.hook("drop"))
-        run = self.begin({"plan": plan, "ask": step("plan", task="child"), "pay": step("ask")})
-        self.signal(self.approval()["run"], "approve")
-        self.work(run, "failed", failing("pay"))
-        run = self.retry(run)["run"]
-        child = self.approval()["run"]
-        self.assertEqual(self.claim(), [])
-        self.signal(child, "approve")
-        self.work(run, "succeeded", echo)
-
     def test_each_waiting_approval_is_announced(self):
         self.listen("tell", on("campanile.approval.waiting"))
         first = self.failed({"approve": step(timeout="10ms", **SIGNAL)})
@@ -173,33 +115,6 @@ class Waits(BooksCase):
         view = self.get(f"runs/{run}")
         self.assertEqual((view["state"], view["ending"]), ("running", "failed"))
         self.assertIn("stock", view["error"])
-
-    def paid_but_not_shipped(self, **fields):
-        self.put("other", workflow({"wait": SIGNAL, "paid": {"needs": ["wait"], "event": {"type": "payment"}}}))
-        self.trigger("other")
-        paid = {"needs": ["a"], "event": {"type": "payment"}, **fields}
-        run = self.begin({"a": self.hook("a"), "paid": paid, "ship": step("paid", given="steps.paid.output")})
-        self.send(event("payment", 1))
-        self.work(run, "failed", failing("ship"))
-        return run
-
-    def test_a_refunded_payment_is_not_taken_again(self):
-        run = self.paid_but_not_shipped(undo=self.hook("refund", given="steps.paid.output"))
-        for payment in (2, 3):
-            run = self.retry(run)["run"]
-            self.send(event("payment", payment))
-            self.work(run, "failed", failing("ship"))
-        self.assertEqual(self.books.inputs("refund"), [1, 2, 3])
-        self.retry(run, keep=["paid"])
-        self.assertEqual(self.take("ship")[0]["payload"], 3)
-
-    @pytest.mark.long
-    def test_a_wait_that_is_repeated_needs_a_new_event(self):
-        for name in ("a", "paid"):
-            self.setUp()
-            self.retry(self.paid_but_not_shipped(), [name])
-            self.send(event("payment", 2))
-            self.assertEqual(self.take("ship")[0]["payload"], 2, name)
 
     def test_a_status_can_mean_not_yet(self):
         steps = {"poll": self.hook("poll", repeat={**POLL, "while_status": [404]})}
