@@ -12,8 +12,8 @@
 //! | `signal` or `reject`, then `[RUN] STEP` | Faults |
 //! | `cancel [RUN] [force]`, `payment NUMBER`, `show [RUN]` | Faults |
 //!
-//! The runs that a script starts or cancels are `run1`, `run2` and so on, and the last is the default. `run1/pay` is the
-//! run of a step. After each action, calls are answered one by one until nothing happens any more.
+//! The runs that a script starts or cancels are `run1`, `run2` and so on, and the last is the default. `run1/pay` is
+//! the run of a step. After each action, calls are answered one by one until nothing happens any more.
 
 use std::collections::BTreeMap;
 use std::error::Error;
