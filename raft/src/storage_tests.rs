@@ -73,7 +73,7 @@ async fn a_flipped_bit_in_the_log_is_detected_and_fatal() {
 
     let disk = hardware.attach();
     let engine = disk.open("log", Purpose::Log, &[Family::new("entries"), Family::new("meta")]).unwrap();
-    let key = [3, 0, 0, 0, 0, 0, 0, 0, 4];
+    let key = [0, 0, 0, 0, 0, 0, 0, 0, 4];
     let mut record = engine.get(Family::new("entries"), &key).unwrap().unwrap();
     *record.last_mut().unwrap() ^= 1;
     let mut batch = Batch::default();

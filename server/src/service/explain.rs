@@ -13,7 +13,8 @@ use campanile_raft::RunQuery;
 use campanile_store::{RunBlob, RunKind, RunScope, View};
 
 use super::explain_limits::{
-    describe_breaker_wait, describe_concurrency_wait, describe_line_wait, describe_rate_wait, next_admitted,
+    MAX_LISTED, describe_breaker_wait, describe_concurrency_wait, describe_line_wait, describe_rate_wait,
+    list_matching_runs, list_runs, next_admitted,
 };
 use super::explain_workflow::{explain_parked, explain_workflow};
 use super::machines::{Workers, all_full, all_workers};
@@ -21,10 +22,6 @@ use super::selectors::serves;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::service::runs::find_run;
 
-/// Live runs scanned, oldest first, to find those that block a run.
-const MAX_SCANNED: usize = 10_000;
-/// Runs or workers listed in an explanation.
-const MAX_LISTED: usize = 3;
 /// The possible reasons why a successor did not start, although it exists and its keys could be built from the run's
 /// outcome.
 const SUCCESSOR_REJECTED: &str = "a limit on live runs was reached, or its `dedup` key was taken";
@@ -361,32 +358,6 @@ fn describe_unrunnable(workers: &Workers, queue: &str, labels: &Labels, now: Tim
         None => "the others have had no capacity for it yet".into(),
     };
     Some(format!("{noun} {} cannot run it, and {others}", nodes.join(", ")))
-}
-
-/// Lists a few live runs that match `predicate`. `max` is an upper bound on the matches, which lets the scan stop
-/// early.
-pub(super) fn list_matching_runs(
-    view: &View,
-    scope: RunScope<'_>,
-    max: u64,
-    predicate: impl Fn(&Run) -> bool,
-) -> ServiceResult<String> {
-    let mut found = Vec::new();
-    let mut runs = view.runs_in(scope, None)?;
-    for run in runs.by_ref().take(MAX_SCANNED) {
-        found.extend(Some(run?).filter(&predicate).map(|run| run.id));
-        if found.len() as u64 >= max.min(MAX_LISTED as u64) {
-            break;
-        }
-    }
-    let was_cut_short = found.is_empty() && max > 0 && runs.next().is_some();
-    Ok(if was_cut_short { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
-}
-
-/// Formats up to [`MAX_LISTED`] run ids in parentheses.
-pub(super) fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
-    let ids: Vec<String> = runs.into_iter().take(MAX_LISTED).map(|run| run.to_string()).collect();
-    if ids.is_empty() { String::new() } else { format!(" ({})", ids.join(", ")) }
 }
 
 /// Explains why no worker with these labels claims from the queue. Returns `None` if one can.

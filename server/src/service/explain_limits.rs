@@ -5,7 +5,11 @@ use campanile_model::{Admission, Concurrency, Run, RunId, RunPolicyState, TaskSp
 use campanile_store::{RunKind, RunScope, View};
 
 use super::ServiceResult;
-use super::explain::{list_matching_runs, list_runs};
+
+/// Live runs scanned, oldest first, to find those that block a run.
+const MAX_SCANNED: usize = 10_000;
+/// Runs or workers listed in an explanation.
+pub(super) const MAX_LISTED: usize = 3;
 
 pub(super) fn describe_line_wait(run: &Run) -> (Why, String, Option<Timestamp>) {
     if run.flow.as_ref().is_some_and(|flow| matches!(flow.gate, Admission::Behind { .. })) {
@@ -140,4 +144,30 @@ fn current_limit<T>(view: &View, run: &Run, own: T, extract: fn(TaskSpec) -> Opt
     let before = limit_at(fired_under)?;
     let now = limit_at(task.version)?.filter(|(key, _)| before.is_some_and(|(before, _)| before == *key));
     Ok(now.map_or(own, |(_, limit)| limit))
+}
+
+/// Lists a few live runs that match `predicate`. `max` is an upper bound on the matches, which lets the scan stop
+/// early.
+pub(super) fn list_matching_runs(
+    view: &View,
+    scope: RunScope<'_>,
+    max: u64,
+    predicate: impl Fn(&Run) -> bool,
+) -> ServiceResult<String> {
+    let mut found = Vec::new();
+    let mut runs = view.runs_in(scope, None)?;
+    for run in runs.by_ref().take(MAX_SCANNED) {
+        found.extend(Some(run?).filter(&predicate).map(|run| run.id));
+        if found.len() as u64 >= max.min(MAX_LISTED as u64) {
+            break;
+        }
+    }
+    let was_cut_short = found.is_empty() && max > 0 && runs.next().is_some();
+    Ok(if was_cut_short { format!(" (not among the {MAX_SCANNED} oldest live runs)") } else { list_runs(found) })
+}
+
+/// Formats up to [`MAX_LISTED`] run ids in parentheses.
+pub(super) fn list_runs(runs: impl IntoIterator<Item = RunId>) -> String {
+    let ids: Vec<String> = runs.into_iter().take(MAX_LISTED).map(|run| run.to_string()).collect();
+    if ids.is_empty() { String::new() } else { format!(" ({})", ids.join(", ")) }
 }

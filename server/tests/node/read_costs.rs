@@ -12,7 +12,8 @@ use crate::common::{self, http};
 const UNRELATED: usize = 150;
 
 /// The reading routes that may grow, or that this test cannot call.
-const LEFT_OUT: [(&str, &str); 5] = [
+const LEFT_OUT: [(&str, &str); 6] = [
+    ("/v1/namespaces/{ns}/cloudevents/{number}/matches", "it needs an event, and reads no run of another task"),
     ("/v1/cluster/digest", "it hashes every row"),
     ("/v1/cluster/dumps/{id}", "it returns every row"),
     ("/v1/cluster/storage", "it adds up the sizes of all runs"),

@@ -2,7 +2,7 @@
 //! Otherwise a valid command could be rejected forever without any checker noticing.
 
 use campanile_model::{
-    Code, Command, EventAction, FanOut, Json, Overlap, PutMode, Role, Rule, RunId, RunSource, RunState, Secret, TaskId,
+    Code, Command, EventAction, FanOut, Json, Overlap, PutMode, Role, RunId, RunSource, RunState, Secret, TaskId,
     TaskState, TaskStatus, WorkflowAction, limits, parse_private_queue,
 };
 use campanile_store::RunBlob;
@@ -44,7 +44,7 @@ fn run_cause(step: &Step, code: Code) -> Option<bool> {
         // A part of the run or of its retry may be live, and so may the steps of a workflow run after a forced cancel.
         (Code::RunLive, command) => {
             let is_replay = matches!(command, Command::StartRun(start) if matches!(start.what, RunSource::Letter(_)));
-            let cancels_nothing = is_replay || step.level.has(Rule::RetriesCancelNothing);
+            let cancels_nothing = is_replay || step.level >= campanile_model::since!(RetriesCancelNothing);
             let would_cancel = ended.as_ref().and_then(|run| step.task(run.task)).is_some_and(|task| {
                 !task.live.is_empty() && matches!(task.overlap, Overlap::CancelOther | Overlap::BufferOne)
             });

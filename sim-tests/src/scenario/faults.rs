@@ -321,6 +321,11 @@ mod tests {
                             |after: &str| Some(after.trim_start().strip_prefix('"')?.split_once('"')?.0.to_owned());
                         started.extend(text.split(call).skip(1).filter_map(first_literal));
                     }
+                    // The server passes the component's threads first.
+                    let second_argument = |after: &str| {
+                        Some(after.split_once(',')?.1.trim_start().strip_prefix('"')?.split_once('"')?.0.to_owned())
+                    };
+                    started.extend(text.split("self.start(").skip(1).filter_map(second_argument));
                 }
             }
         }
