@@ -58,6 +58,19 @@ class DryRuns(EventCase):
         self.assertIn("alert rules: 1, secrets: 1, token grants: 1", problem["detail"])
         self.node.call("DELETE", f"{self.path}?force=true")
 
+    def test_the_preview_of_an_update_has_no_occurrence_that_would_not_fire(self):
+        task = self.put("a", schedules=[{"every": "1h"}])
+        definition = {"name": "a", "target": {"queue": {"name": "q"}}, "schedules": [{"at": PAST}]}
+        previewed = self.call("POST", "preview", {**definition, "id": task["id"]})["items"]
+        written = self.call("PUT", "tasks/a", definition)
+        self.assertEqual((previewed, written["state"], self.runs("a")), ([], "finished", []))
+
+    def test_the_dry_run_of_a_rollback_has_the_next_occurrence(self):
+        self.put("a", schedules=[{"at": FUTURE}])
+        self.put("a")
+        planned = self.call("POST", "tasks/a/rollback?dry_run=true", {"version": 1})
+        self.assertEqual(planned["next"], self.call("POST", "tasks/a/rollback", {"version": 1})["next"])
+
     def test_a_preview_refuses_a_bad_name(self):
         definition = {"name": "a b", "target": {"queue": {"name": "q"}}}
         self.assertEqual(self.refused(400, "invalid_field", "POST", "preview", definition)["field"], "name")
@@ -103,16 +116,19 @@ class EventMatches(EventCase):
         self.assertEqual(self.get(f"runs/{replayed}")["event"]["id"], "second")
         self.assertRegex(self.cli("event", "matches", "second"), rf"paused +{replayed} +pending")
 
-    def test_the_list_spans_pages(self):
+    def test_the_list_spans_pages_and_keeps_a_task_that_has_lost_its_trigger(self):
         names = [f"task-{number}" for number in range(5)]
         self.send_batch(
             "tasks", [{"name": name, "target": {"queue": {"name": "q"}}, "triggers": [on()]} for name in names]
         )
         self.send(event())
-        first = self.get("cloudevents/0/matches?limit=3")
-        second = self.get(f"cloudevents/0/matches?limit=3&page_token={first['next_page_token']}")
-        self.assertCountEqual([match["task"] for match in first["items"] + second["items"]], names)
-        self.assertIsNone(second.get("next_page_token"))
+        self.settle()
+        self.listen(names[0], on("payment"))
+        pages = [self.get("cloudevents/0/matches?limit=3")]
+        while token := pages[-1].get("next_page_token"):
+            pages.append(self.get(f"cloudevents/0/matches?limit=3&page_token={token}"))
+        self.assertGreater(len(pages), 1)
+        self.assertCountEqual([match["task"] for page in pages for match in page["items"] if "run" in match], names)
 
     def test_an_unknown_event_is_an_error(self):
         self.refused(410, "events_gone", "GET", "cloudevents/7/matches")

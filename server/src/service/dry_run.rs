@@ -45,8 +45,7 @@ impl Service {
                 let reply = expected_reply(view, &put)?;
                 check_quota(&mut row, &put, reply.change)?;
                 if reply.change != TaskChange::Unchanged {
-                    let next = put.prepared.as_ref().and_then(|prepared| prepared.next);
-                    warnings.extend(next.into_iter().flat_map(|_| past.warnings(&TaskReply { next, ..reply })));
+                    warnings.extend(reply.next.into_iter().flat_map(|_| past.warnings(&reply)));
                     let successors: Vec<_> = put.spec.successors().map(|(field, name)| (field, name.clone())).collect();
                     warnings.extend(successor_warnings(view, &name, &successors)?);
                 }
@@ -61,7 +60,7 @@ impl Service {
     }
 }
 
-/// Returns the reply that `apply` would give to a prepared put, without the next occurrence. A new task has the id 0.
+/// Returns the reply that `apply` would give to a prepared put. A new task has the id 0.
 fn expected_reply(view: &View, put: &PutTask) -> ServiceResult<TaskReply> {
     let prepared = put.prepared.clone().unwrap_or_default();
     let (id, version) = prepared.expected.unwrap_or_default();
@@ -76,7 +75,8 @@ fn expected_reply(view: &View, put: &PutTask) -> ServiceResult<TaskReply> {
         _ if prepared.next.is_none() && put.spec.can_finish() => TaskStatus::Finished,
         _ => TaskStatus::Active,
     };
-    Ok(TaskReply { id, version: version + u32::from(!prepared.unchanged), change, status, next: None, cancelled: 0 })
+    let version = version + u32::from(!prepared.unchanged);
+    Ok(TaskReply { id, version, change, status, next: prepared.next, cancelled: 0 })
 }
 
 /// Checks a put against the namespace's quota, and counts a new task in `namespace`.

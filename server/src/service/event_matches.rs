@@ -1,4 +1,4 @@
-//! Reports what became of one event in each task whose triggers have its type.
+//! Reports what became of one event in each task whose triggers have its type, or had it then.
 //!
 //! No row leads from an event to its runs. This looks in each task's ledger and among the kept matches, at the times
 //! that follow from the event's own.
@@ -6,9 +6,9 @@
 use campanile_model::api::{EventMatch, MatchState, MatchView};
 use campanile_model::{
     Candidate, CloudEvent, Code, MatchId, Millis, Origin, Reason, Run, StoredEvent, TaskId, TaskState, TaskStatus,
-    Timestamp, Trigger, limits, triggers_for,
+    Timestamp, Trigger, limits, patterns_of, triggers_for,
 };
-use campanile_store::{LedgerQuery, View};
+use campanile_store::{LedgerQuery, TaskQuery, View};
 
 use super::admission::check_page_size;
 use super::tasks::Listed;
@@ -18,6 +18,9 @@ use crate::expression::Engine;
 
 /// The most rows that one search of a ledger or of the kept matches reads.
 const SEARCH_ROWS: usize = 1000;
+/// The first byte of a position says in which part of the list it is.
+const LISTENERS: u8 = 0;
+const CHANGED: u8 = 1;
 
 impl Service {
     /// Lists a page of the tasks that listen for an event's type, each with its run or with why it has none.
@@ -32,37 +35,23 @@ impl Service {
         self.authorize(&op::LIST_EVENT_MATCHES, by, Some(&namespace)).await?;
         check_page_size(max)?;
         self.barrier(Consistency::Linearizable).await?;
-        let after = after.and_then(|position| position.first_chunk().copied()).map_or(0, u64::from_be_bytes);
-        self.read(&namespace.clone(), move |view| read_page(view, &namespace, number, TaskId(after), max)).await
+        self.read(&namespace.clone(), move |view| {
+            let mut search = Search::new(view, &namespace, number)?;
+            match after.as_deref() {
+                Some([CHANGED, position @ ..]) => search.changed_tasks(Some(position.to_vec()), max),
+                Some([_, id @ ..]) => {
+                    search.listeners(TaskId(id.first_chunk().copied().map_or(0, u64::from_be_bytes)), max)
+                }
+                _ => search.listeners(TaskId(0), max),
+            }
+        })
+        .await
     }
-}
-
-fn read_page(
-    view: &View,
-    namespace: &str,
-    shown_number: u64,
-    after: TaskId,
-    max: usize,
-) -> ServiceResult<Listed<EventMatch>> {
-    let mut search = Search::new(view, namespace, shown_number)?;
-    let kind = &search.stored.event.kind;
-    let candidates = view.candidates(namespace, kind, Some(Candidate::Task(after)), max)?;
-    let mut matches = Vec::new();
-    for (position, (candidate, rows)) in candidates.iter().enumerate() {
-        let Candidate::Task(id) = *candidate else { continue };
-        if let Some(task) = view.task(id)?.filter(|task| task.status != TaskStatus::Deleted) {
-            let was_listening = !triggers_for(rows, search.number, &search.stored).is_empty();
-            matches.extend(search.in_task(&task, was_listening)?);
-        }
-        if position + 1 == max || search.rows_read >= limits::SCAN_ROWS {
-            return Ok((matches, Some(id.0.to_be_bytes().to_vec())));
-        }
-    }
-    Ok((matches, None))
 }
 
 struct Search<'v> {
     view: &'v View,
+    namespace: &'v str,
     number: u64,
     stored: StoredEvent,
     is_matched: bool,
@@ -71,7 +60,7 @@ struct Search<'v> {
 }
 
 impl<'v> Search<'v> {
-    fn new(view: &'v View, namespace: &str, shown_number: u64) -> ServiceResult<Self> {
+    fn new(view: &'v View, namespace: &'v str, shown_number: u64) -> ServiceResult<Self> {
         check_namespace(view, namespace)?;
         let inbox = view.inbox(namespace)?;
         let number = inbox.stored_number(shown_number, view.restores());
@@ -83,17 +72,66 @@ impl<'v> Search<'v> {
             ));
         };
         let matcher = Matcher::new(Engine::default(), view.clone(), namespace);
-        Ok(Self { view, number, stored, is_matched: number < inbox.cursor.event, matcher, rows_read: 0 })
+        Ok(Self { view, namespace, number, stored, is_matched: number < inbox.cursor.event, matcher, rows_read: 0 })
+    }
+
+    /// Searches the tasks whose triggers have the event's type now, and then goes on to the others.
+    fn listeners(&mut self, after: TaskId, max: usize) -> ServiceResult<Listed<EventMatch>> {
+        let kind = &self.stored.event.kind;
+        let candidates = self.view.candidates(self.namespace, kind, Some(Candidate::Task(after)), max)?;
+        let mut matches = Vec::new();
+        for (position, (candidate, rows)) in candidates.iter().enumerate() {
+            let Candidate::Task(id) = *candidate else { continue };
+            if let Some(task) = self.view.task(id)?.filter(|task| task.status != TaskStatus::Deleted) {
+                let triggers = self.triggers_of(&task)?;
+                if !triggers.is_empty() {
+                    let was_listening = !triggers_for(rows, self.number, &self.stored).is_empty();
+                    matches.extend(self.in_task(&task, &triggers, was_listening)?);
+                }
+            }
+            if position + 1 == max || self.rows_read >= limits::SCAN_ROWS {
+                return Ok((matches, Some([&[LISTENERS][..], &id.0.to_be_bytes()].concat())));
+            }
+        }
+        let (changed, next) = self.changed_tasks(None, max - candidates.len())?;
+        matches.extend(changed);
+        Ok((matches, next))
+    }
+
+    /// Searches the tasks that may have lost their trigger for the type since the event came. No index has them.
+    fn changed_tasks(&mut self, after: Option<Vec<u8>>, max: usize) -> ServiceResult<Listed<EventMatch>> {
+        let namespace = self.namespace.to_owned();
+        let page =
+            self.view.list_tasks(&TaskQuery { namespace, exclude_parts: true, after, max, ..TaskQuery::default() })?;
+        let mut matches = Vec::new();
+        for task in page.items {
+            let has_events = task.tally.events + task.details.matches.pending > 0;
+            if has_events && task.version_at >= self.stored.accepted_at && self.triggers_of(&task)?.is_empty() {
+                matches.extend(self.in_task(&task, &[], false)?);
+            }
+        }
+        Ok((matches, page.next.map(|position| [&[CHANGED][..], &position].concat())))
+    }
+
+    /// Returns the task's current triggers for the event's type.
+    fn triggers_of(&self, task: &TaskState) -> ServiceResult<Vec<Trigger>> {
+        let mut triggers = self.view.spec(task.id, task.version)?.map(|spec| spec.triggers).unwrap_or_default();
+        triggers.retain(|trigger| patterns_of(&self.stored.event.kind).any(|pattern| pattern == trigger.event.kind));
+        Ok(triggers)
     }
 
     /// Returns nothing for a task that has no record of the event, and did not listen for it at the time.
-    fn in_task(&mut self, task: &TaskState, was_listening: bool) -> ServiceResult<Option<EventMatch>> {
-        let triggers = self.view.spec(task.id, task.version)?.map(|spec| spec.triggers).unwrap_or_default();
-        let mut found = self.recorded(task, &triggers)?;
+    fn in_task(
+        &mut self,
+        task: &TaskState,
+        triggers: &[Trigger],
+        was_listening: bool,
+    ) -> ServiceResult<Option<EventMatch>> {
+        let mut found = self.recorded(task, triggers)?;
         if found.is_none() && was_listening {
             let detail = if !self.is_matched {
                 "the event has yet to be matched"
-            } else if self.matcher.match_again(&self.stored, &triggers).is_none() {
+            } else if self.matcher.match_again(&self.stored, triggers).is_none() {
                 "the trigger's `if` is false"
             } else {
                 "no record was found; the match may have been cancelled, or its ledger entry removed"

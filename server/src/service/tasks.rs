@@ -2,8 +2,8 @@
 
 use campanile_model::api::{NextView, Preview, ResultsView, TaskView, TaskWritten, Triggered};
 use campanile_model::{
-    Code, Command, PauseTask, Reply, ResumeTask, RunReply, TaskChange, TaskId, TaskName, TaskReply, TaskSpec,
-    TaskState, TaskStatus, Timestamp, limits,
+    Code, Command, Millis, Next, PauseTask, PutMode, PutTask, Reply, ResumeTask, RunReply, TaskChange, TaskId,
+    TaskName, TaskReply, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_seam::{knob, planted};
 use campanile_store::{RunQuery, TaskQuery, View};
@@ -19,6 +19,7 @@ use crate::definition::plan_cache::PlanCache;
 use crate::definition::plan_cache::PlanError;
 use crate::definition::{Definition, check_name};
 use crate::error::unexpected_reply;
+use crate::leader::prepare::Preparer;
 use crate::secrets::redact;
 
 /// A page of a list, and the cursor of the next page.
@@ -149,7 +150,8 @@ impl Service {
         preview.await
     }
 
-    /// Returns the first occurrences that a definition would have if it were written now.
+    /// Returns the first occurrences that a definition would have if it were written now. One that has the `id` of
+    /// the task with its name counts as an update of that task.
     pub async fn preview_definition(
         &self,
         by: &Principal,
@@ -163,7 +165,9 @@ impl Service {
             check_name(&task.name)?;
         }
         check_preview_count(count)?;
+        let id = definition.id;
         let spec = definition.into_spec();
+        let preparer = Preparer::new(self.plans.clone(), self.auth.clone(), self.vault.clone(), campanile_seam::rng());
         let namespace = task.namespace.clone();
         let now = self.clock.now();
         self.check_namespace(&namespace).await?;
@@ -174,11 +178,41 @@ impl Service {
         let preview = self.read(&namespace, move |view| {
             let plan = Plan::compile(&spec, Anchors::new(now, crate::leader::prepare::spread_of(&task)))?;
             let plan = plans.with_calendars(view, &task.namespace, &spec, plan)??.require_firing()?;
-            let preview = occurrences(&plan, after.unwrap_or(Timestamp::MIN), count, spec.remaining);
+            let mut after = after.unwrap_or(Timestamp::MIN);
+            let mut left = spec.remaining;
+            if id.is_some() && view.find_task(&task)?.map(|current| current.id) == id {
+                match next_after_update(&preparer, view, now, task, spec.clone())? {
+                    Some(next) => after = after.max(next.scheduled_at.saturating_sub(Millis(1))),
+                    None => left = Some(0),
+                }
+            }
+            let preview = occurrences(&plan, after, count, left);
             Ok(Preview { schedules: spec.schedules.iter().map(describe).collect(), ..preview })
         });
         preview.await
     }
+}
+
+/// Returns the next occurrence that an update would leave. It repeats none that the task has decided.
+fn next_after_update(
+    preparer: &Preparer,
+    view: &View,
+    now: Timestamp,
+    task: TaskName,
+    spec: TaskSpec,
+) -> ServiceResult<Option<Next>> {
+    let mut put = PutTask {
+        task,
+        spec,
+        mode: PutMode::Upsert,
+        begins: TaskStatus::Active,
+        idempotency: None,
+        prepared: None,
+        author: None,
+        rollback_of: None,
+    };
+    preparer.dry_run(view, now.max(view.time()), &mut put)?;
+    Ok(put.prepared.and_then(|prepared| prepared.next))
 }
 
 fn check_preview_count(count: usize) -> ServiceResult<()> {
