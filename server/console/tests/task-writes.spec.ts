@@ -37,13 +37,40 @@ test('actions on all matches report what the node answers for each', async ({ pa
   await expect(page.getByRole('status')).toContainText('Triggered 1 task of 2.');
   await expect(page.getByRole('status')).toContainText(`job-taken: no run started, because ${holder}`);
 
-  await refuseNext(page, '/job-taken/pause');
+  await refuseNext(page, `/${(await ns.task('job-taken')).id}/pause`);
   await button(page, 'Pause').click();
   await button(page.getByRole('dialog'), 'Pause').click();
   await expect(page.getByRole('dialog')).toContainText(`job-taken ${REFUSAL}`);
   await expect(page.getByRole('status')).toContainText(/job-free: .*job-taken/);
   await confirm(page, 'Pause');
   expect((await ns.task('job-taken')).state).toBe('paused');
+});
+
+test('a dialog changes only what it has shown', async ({ page, ns, open, cluster }) => {
+  const dialog = page.getByRole('dialog');
+  for (const name of ['old-kept', 'old-edited', 'old-replaced']) await ns.put(name, { overlap: 'cancel_other' });
+  await open('tasks?search=old');
+  await button(page, 'Trigger').click();
+  await expect(dialog).toContainText("old-kept: a new run cancels the task's unfinished runs");
+  await button(dialog, 'Close').click();
+
+  await button(page, 'Delete').click();
+  await expect(dialog).toContainText('Delete 3 tasks?');
+  await ns.put('old-edited', { payload: 2 });
+  await ns.send('DELETE', 'tasks/old-replaced');
+  await ns.put('old-replaced');
+  await button(dialog, 'Delete').click();
+  await expect(dialog).toContainText('Deleted 1 task of 3.');
+  const { items } = await ns.send<{ items: Schemas['TaskView'][] }>('GET', 'tasks');
+  expect(items.map(({ name }) => name).sort()).toEqual(['old-edited', 'old-replaced']);
+
+  await open('access');
+  await button(rows(card(page, 'Namespaces and quotas')).filter({ hasText: ns.name }), 'Edit quotas').click();
+  await dialog.getByLabel('Tasks').fill('6');
+  await cluster.send('PUT', `namespaces/${ns.name}`, { quota: { live_runs: 7 } });
+  await confirm(page, 'Save');
+  const { quota } = await cluster.send<Schemas['NamespaceView']>('GET', `namespaces/${ns.name}`);
+  expect(quota).toMatchObject({ tasks: 6, live_runs: 7 });
 });
 
 test('a pause is one action, named rightly, also on another page', async ({ page, ns, open }) => {

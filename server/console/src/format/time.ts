@@ -58,6 +58,13 @@ export function fromInput(value: string): string {
   return new Date(timeFormat.value === 'utc' ? `${value}Z` : value).toISOString();
 }
 
+/** Like `fromInput`, but throws for a local time that a change of the clocks skips. */
+export function existingTime(value: string): string {
+  const at = fromInput(value);
+  if (!toInput(Date.parse(at)).startsWith(value)) throw new Error('The clocks skip this time. Choose another.');
+  return at;
+}
+
 export function inputZone(): string {
   return timeFormat.value === 'utc' ? 'UTC' : 'local time';
 }

@@ -32,13 +32,13 @@ export function loseNext(page: Page, path: string): Promise<void> {
 
 /** The node carries the write out, and the browser gets the answer once the returned function has been called. */
 export async function delayNext(page: Page, path: string): Promise<() => void> {
-  const { promise, resolve } = Promise.withResolvers<void>();
+  const { promise, resolve } = Promise.withResolvers<undefined>();
   await interceptNext(page, path, async (route) => {
     const response = await route.fetch();
     await promise;
     await route.fulfill({ response });
   });
-  return resolve;
+  return () => resolve(undefined);
 }
 
 /** Returns a list that grows by each write to the path. */

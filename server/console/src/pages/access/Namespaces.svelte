@@ -5,6 +5,7 @@
   import Dialog from '../../components/Dialog.svelte';
   import Empty from '../../components/Empty.svelte';
   import Loaded from '../../components/Loaded.svelte';
+  import { merge } from '../../format/merge';
   import { LIVE_STATES } from '../../format/states';
   import { count } from '../../format/text';
   import { Live } from '../../state/live.svelte';
@@ -27,15 +28,20 @@
   const EVENT_WINDOW = '1h';
 
   const namespaces = new Live(() => call(api.GET('/v1/namespaces')));
-  let form = $state<{ isNew: boolean; ns: string; quota: Schemas['Quota'] }>();
+  /** A new namespace has no `original`. */
+  let form = $state<{ ns: string; quota: Schemas['Quota']; original?: Schemas['Quota'] }>();
   let deleting = $state('');
 
-  async function save({ isNew, ns, quota }: NonNullable<typeof form>): Promise<string> {
-    if (isNew && namespaces.value?.items.some(({ name }) => name === ns))
-      throw new Error(`The namespace ${ns} exists.`);
-    const limits = Object.fromEntries(Object.entries(quota).filter(([, limit]) => limit || limit === 0));
+  async function save({ ns, quota, original }: NonNullable<typeof form>): Promise<string> {
+    // The API has no conditional write for namespaces, and a write creates one.
+    const { items } = await call(api.GET('/v1/namespaces'));
+    const current = items.find(({ name }) => name === ns);
+    if (!original && current) throw new Error(`The namespace ${ns} exists.`);
+    if (original && !current) throw new Error('The namespace was deleted meanwhile, so nothing was saved.');
+    const merged = original ? (merge(original, quota, current?.quota ?? {}) as Schemas['Quota']) : quota;
+    const limits = Object.fromEntries(Object.entries(merged).filter(([, limit]) => limit || limit === 0));
     await call(api.PUT('/v1/namespaces/{ns}', { params: { path: { ns } }, body: { quota: limits } }));
-    return isNew ? `Created ${ns}.` : `Saved the quotas of ${ns}.`;
+    return original ? `Saved the quotas of ${ns}.` : `Created ${ns}.`;
   }
 </script>
 
@@ -48,7 +54,7 @@
 <Card title="Namespaces and quotas" table>
   {#snippet actions()}
     {#if session.may('namespaces')}
-      <button class="small" onclick={() => (form = { isNew: true, ns: '', quota: {} })}>New namespace</button>
+      <button class="small" onclick={() => (form = { ns: '', quota: {} })}>New namespace</button>
     {/if}
   {/snippet}
   <Loaded data={namespaces}>
@@ -89,7 +95,10 @@
                     {#if name !== 'default'}<button class="small danger" onclick={() => (deleting = name)}>
                         Delete
                       </button>{/if}
-                    <button class="small" onclick={() => (form = { isNew: false, ns: name, quota: { ...quota } })}>
+                    <button
+                      class="small"
+                      onclick={() => (form = { ns: name, quota: { ...quota }, original: quota ?? {} })}
+                    >
                       Edit quotas
                     </button>
                   {/if}
@@ -108,12 +117,12 @@
 {#if form}
   {const edited = $derived(form)}
   <Dialog
-    title={form.isNew ? 'New namespace' : `Quotas of ${form.ns}`}
-    action={form.isNew ? 'Create' : 'Save'}
+    title={form.original ? `Quotas of ${form.ns}` : 'New namespace'}
+    action={form.original ? 'Save' : 'Create'}
     submit={() => save(edited)}
     onclose={() => (form = undefined)}
   >
-    {#if form.isNew}
+    {#if !form.original}
       <label class="field">
         <span>Name</span><input
           required

@@ -52,6 +52,7 @@
     const current = await call(api.GET('/v1/namespaces/{ns}/calendars/{name}', { params })).catch((error: ApiError) => {
       if (error.code !== 'calendar_not_found') throw new Error(`Nothing was saved. ${error.message}`, { cause: error });
     });
+    if (base && !current) throw new Error('The calendar was deleted meanwhile, so nothing was saved.');
     if (current && current.updated_at !== base?.updated_at) {
       throw new Error('The calendar was written meanwhile, so nothing was saved.');
     }

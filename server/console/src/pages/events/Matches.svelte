@@ -47,6 +47,7 @@
     {:else if !more}
       <p>No task has a trigger for this type.</p>
     {/if}
+    <p class="muted">Deleted tasks, and steps that waited for the event, are not listed.</p>
     {#if more}<p class="muted">More tasks may match than these {count(items.length)}.</p>{/if}
   {/snippet}
 </Loaded>

@@ -6,7 +6,7 @@
   import Dialog from '../../components/Dialog.svelte';
   import Icon from '../../components/Icon.svelte';
   import { isLive } from '../../format/states';
-  import { fromInput, inputZone, toInput } from '../../format/time';
+  import { existingTime, inputZone, toInput } from '../../format/time';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
   import type { Answer } from '../../state/writes.svelte';
@@ -56,9 +56,8 @@
 
   async function reschedule(): Promise<Answer> {
     // When clocks go back, a local time stands for two instants.
-    const at = toInput(Date.parse(fromInput(dueAt)));
-    if (!at.startsWith(dueAt)) throw new Error('The clocks skip this time. Choose another.');
-    const body = { at: at === toInput(Date.parse(run.due_at)) ? run.due_at : fromInput(dueAt) };
+    const at = existingTime(dueAt);
+    const body = { at: toInput(Date.parse(at)) === toInput(Date.parse(run.due_at)) ? run.due_at : at };
     const { id, delayed, warnings } = await call(
       api.POST('/v1/namespaces/{ns}/runs/{id}/reschedule', { params: { path }, body }),
     );

@@ -1,21 +1,23 @@
 <script lang="ts">
-  import { api, call, type NamePath, type Schemas } from '../../api/client';
+  import { untrack } from 'svelte';
+
+  import { type NamePath, type Schemas } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
   import Prose from '../../components/Prose.svelte';
   import { route } from '../../state/route.svelte';
   import type { Answer } from '../../state/writes.svelte';
-  import { DELETE } from '../tasks/actions';
+  import { DELETE, deleteTask } from '../tasks/actions';
 
   let { path, task, onclose }: { path: NamePath; task: Schemas['TaskView']; onclose: () => void } = $props();
 
+  const opened = untrack(() => task);
   let cancelsRuns = $state(false);
 
   async function submit(): Promise<Answer> {
     const page = route.path;
-    const params = { path, query: { runs: cancelsRuns ? 'cancel' : 'keep' } } as const;
-    const { name, warnings } = await call(api.DELETE('/v1/namespaces/{ns}/tasks/{name}', { params }));
+    const { warnings } = await deleteTask(opened, cancelsRuns ? 'cancel' : 'keep');
     if (route.path === page) route.go(route.to(['tasks']));
-    return { done: `Deleted ${name}.`, warnings };
+    return { done: `Deleted ${opened.name}.`, warnings };
   }
 </script>
 
@@ -27,4 +29,5 @@
     </p>
   {/if}
   <label class="check"><input type="checkbox" bind:checked={cancelsRuns} />Cancel its unfinished runs</label>
+  {#if cancelsRuns}<p class="muted">This also discards its dead letters, and events that have not fired it.</p>{/if}
 </Dialog>

@@ -4,7 +4,7 @@
 </script>
 
 <script lang="ts">
-  import { api, call, type IdempotencyKey, type NamePath } from '../../api/client';
+  import { api, call, type IdempotencyKey, type NamePath, type Schemas } from '../../api/client';
   import Dialog from '../../components/Dialog.svelte';
   import Prose from '../../components/Prose.svelte';
   import { count, plural } from '../../format/text';
@@ -29,6 +29,10 @@
     return new Date(at).toISOString();
   }
 
+  function findOccurrences(body: Schemas['BackfillRequest']): Promise<Schemas['BackfillPreview']> {
+    return call(api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills/preview', { params: { path }, body }));
+  }
+
   const preview = new Live(async () => {
     const body = {
       from: instant('from'),
@@ -37,9 +41,7 @@
       again: selection === 'again',
       failed: selection === 'failed',
     };
-    const found = await call(
-      api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills/preview', { params: { path }, body }),
-    );
+    const found = await findOccurrences(body);
     // An occurrence that falls due after the preview must not join the backfill.
     return { ...found, request: { ...body, to: found.items.at(-1) } };
   }, 3_600_000);
@@ -47,9 +49,12 @@
 
   async function submit(header: IdempotencyKey): Promise<Answer> {
     if (!shown) throw new Error('There is no preview yet.');
-    const { total, warnings } = await call(
-      api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills', { params: { path, header }, body: shown.request }),
-    );
+    const { items, request: body } = shown;
+    const params = { path, header };
+    if ((await findOccurrences(body)).items.join() !== items.join()) {
+      throw new Error('The occurrences have changed, so nothing was started. Check the new preview.');
+    }
+    const { total, warnings } = await call(api.POST('/v1/namespaces/{ns}/tasks/{name}/backfills', { params, body }));
     return { done: `Started a backfill of ${plural(total, 'occurrence')}.`, warnings };
   }
 </script>

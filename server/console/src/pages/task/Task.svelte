@@ -74,7 +74,7 @@
     {:else if route.get('tab') === 'definition'}
       <Editor {name} {task} />
     {:else if route.get('tab') === 'versions'}
-      <Versions {path} current={task.version} />
+      <Versions {path} {task} />
     {:else if route.get('tab') === 'backfills'}
       <Backfills {path} createdAt={task.created_at} />
     {:else}

@@ -5,9 +5,11 @@
   import Dialog from '../../components/Dialog.svelte';
   import { formatField, parseField } from '../../format/json';
   import { parseLabels } from '../../format/labels';
-  import { absoluteTime, fromInput, inputZone } from '../../format/time';
+  import { absoluteTime, existingTime, inputZone } from '../../format/time';
   import { route } from '../../state/route.svelte';
   import type { Answer } from '../../state/writes.svelte';
+  import { triggerWarnings } from '../tasks/actions';
+  import Warnings from './Warnings.svelte';
 
   let { path, task, onclose }: { path: NamePath; task: Schemas['TaskView']; onclose: () => void } = $props();
 
@@ -22,7 +24,7 @@
     const body = {
       payload: parseField(payload, 'payload'),
       delay: start === 'delay' ? delay.trim() : undefined,
-      at: start === 'at' ? fromInput(at) : undefined,
+      at: start === 'at' ? existingTime(at) : undefined,
       labels: parseLabels(labels),
       priority: priority ?? undefined,
     };
@@ -52,6 +54,7 @@
 </script>
 
 <Dialog title="Trigger {path.name}" action="Trigger" {submit} {onclose}>
+  <Warnings warnings={triggerWarnings(task)} />
   <label class="field">
     <span>Payload</span>
     <textarea rows="7" spellcheck="false" autocapitalize="off" bind:value={payload}></textarea>

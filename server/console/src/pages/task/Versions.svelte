@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { api, call, type NamePath } from '../../api/client';
+  import { api, call, type NamePath, type Schemas } from '../../api/client';
   import { readVersion } from '../../api/definition';
   import Card from '../../components/Card.svelte';
   import Loaded from '../../components/Loaded.svelte';
@@ -8,10 +8,13 @@
   import { Live } from '../../state/live.svelte';
   import { route } from '../../state/route.svelte';
   import { session } from '../../state/session.svelte';
+  import { byId } from '../tasks/actions';
   import Differences from './Differences.svelte';
   import Rollback from './Rollback.svelte';
 
-  let { path, current }: { path: NamePath; current: number } = $props();
+  let { path, task }: { path: NamePath; task: Schemas['TaskView'] } = $props();
+
+  const current = $derived(task.version);
 
   const versions = new Live(() => call(api.GET('/v1/namespaces/{ns}/tasks/{name}/versions', { params: { path } })));
   const selected = $derived(Number(route.get('version')) || current);
@@ -21,8 +24,8 @@
     60_000,
   );
 
-  /** The version to restore, and the current version when the user asked. */
-  let rollback = $state.raw<{ version: number; from: number }>();
+  /** The version to restore, and the task and its version when the user asked. */
+  let rollback = $state.raw<{ path: NamePath; version: number; from: number }>();
 </script>
 
 <div class="columns">
@@ -54,7 +57,7 @@
   <Card title={previous ? `Changes from version ${previous} to ${selected}` : `Version ${selected}`}>
     {#snippet actions()}
       {#if selected !== current && session.may('write')}
-        <button class="small" onclick={() => (rollback = { version: selected, from: current })}>
+        <button class="small" onclick={() => (rollback = { path: byId(task), version: selected, from: current })}>
           Roll back to version {selected}
         </button>
       {/if}
@@ -65,4 +68,4 @@
   </Card>
 </div>
 
-{#if rollback}<Rollback {path} {...rollback} onclose={() => (rollback = undefined)} />{/if}
+{#if rollback}<Rollback {...rollback} onclose={() => (rollback = undefined)} />{/if}

@@ -1,10 +1,19 @@
 <script lang="ts">
   import { Plus } from 'lucide';
 
-  import { api, call, collect, nodeTime, repeated, type Page, type Schemas } from '../../api/client';
+  import {
+    api,
+    call,
+    collect,
+    nodeTime,
+    repeated,
+    type IdempotencyKey,
+    type Page,
+    type Schemas,
+  } from '../../api/client';
   import { describeFiring, describeTarget, withoutImportLabels } from '../../api/definition';
   import type { operations } from '../../api/schema';
-  import Bulk, { MAX_AT_ONCE, type Preview } from '../../components/Bulk.svelte';
+  import Bulk, { MAX_AT_ONCE, type Outcome, type Preview } from '../../components/Bulk.svelte';
   import Card from '../../components/Card.svelte';
   import Choice from '../../components/Choice.svelte';
   import Empty from '../../components/Empty.svelte';
@@ -30,6 +39,7 @@
   import FirstTask from './FirstTask.svelte';
 
   type Query = NonNullable<operations['list_tasks']['parameters']['query']>;
+  type Match = { task: Schemas['TaskView']; warnings: Schemas['Warning'][] };
 
   const SHOW = {
     '': 'All',
@@ -50,6 +60,7 @@
   const isFiltered = $derived(isValid && Object.values(filter()).flat().some(Boolean));
   const allowed = [TRIGGER, PAUSE, RESUME, DELETE].filter(({ requires }) => session.may(requires));
   let bulk = $state.raw<TaskAction>();
+  let previewed = new Map<string, Match>();
 
   /** Throws for a filter that it does not understand. Without that part, it would match more than was meant. */
   function filter(): Query {
@@ -91,17 +102,26 @@
     if (items.length > MAX_AT_ONCE) {
       throw new Error(`More than ${count(MAX_AT_ONCE)} tasks match. Narrow the filters, or use the command line.`);
     }
-    const names = items.filter(({ state }) => state === (action.state ?? state)).map(({ name }) => name);
-    const { dryRun } = action;
-    const warnings = [];
-    for (let start = 0; dryRun && start < names.length && !signal.aborted; start += DRY_RUNS_AT_ONCE) {
-      const asked = names.slice(start, start + DRY_RUNS_AT_ONCE).map(async (name) => {
-        const { warnings = [] } = await dryRun({ ns, name });
-        return warnings.map(({ message }) => ({ message: `${name}: ${message}` }));
-      });
-      warnings.push(...(await Promise.all(asked)).flat());
+    const tasks = items.filter(({ state }) => state === (action.state ?? state));
+    const matches: Match[] = [];
+    for (let start = 0; start < tasks.length && !signal.aborted; start += DRY_RUNS_AT_ONCE) {
+      const some = tasks.slice(start, start + DRY_RUNS_AT_ONCE);
+      const asked = some.map(async (task) => ({ task, warnings: (await action.warnings?.(task)) ?? [] }));
+      matches.push(...(await Promise.all(asked)));
     }
-    return { names, warnings };
+    signal.throwIfAborted();
+    previewed = new Map(matches.map((match) => [match.task.name, match]));
+    const warnings = matches.flatMap(({ task, warnings }) =>
+      warnings.map(({ message }) => ({ message: `${task.name}: ${message}` })),
+    );
+    return { names: [...previewed.keys()], warnings };
+  }
+
+  /** Changes the task that the preview had under this name, unless the change now has another consequence. */
+  async function apply(action: TaskAction, name: string, header: IdempotencyKey): Promise<Outcome> {
+    const { task, warnings } = previewed.get(name) as Match;
+    const unseen = (await action.warnings?.(task))?.find(({ code }) => !warnings.some((shown) => shown.code === code));
+    return unseen ? { skipped: `since the preview, ${unseen.message}` } : action.send(task, header);
   }
 </script>
 
@@ -184,7 +204,7 @@
 
 {#if bulk}
   {const action = $derived(bulk)}
-  {const { verb, past, consequence, danger, send } = $derived(action)}
+  {const { verb, past, consequence, danger } = $derived(action)}
   <Bulk
     noun="task"
     {verb}
@@ -192,7 +212,7 @@
     {consequence}
     {danger}
     find={(signal) => findMatches(action, signal)}
-    apply={(name, header) => send({ ns, name }, header)}
+    apply={(name, header) => apply(action, name, header)}
     onclose={() => (bulk = undefined)}
   />
 {/if}

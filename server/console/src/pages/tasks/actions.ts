@@ -10,9 +10,33 @@ export type TaskAction = {
   danger?: boolean;
   /** The state of the tasks that it changes, if not all. */
   state?: Schemas['TaskStatus'];
-  dryRun?: (path: NamePath) => Promise<Outcome>;
-  send: (path: NamePath, header: IdempotencyKey) => Promise<Outcome>;
+  warnings?: (task: Task) => Promise<Warning[]>;
+  send: (task: Task, header: IdempotencyKey) => Promise<Outcome>;
 };
+
+type Task = Schemas['TaskView'];
+type Warning = Schemas['Warning'];
+
+/** Another writer may give a task's name to a new task. */
+export function byId({ namespace, id }: Task): NamePath {
+  return { ns: namespace, name: id };
+}
+
+/** Deletes only this version of this task. */
+export function deleteTask(task: Task, runs: 'keep' | 'cancel' = 'keep'): Promise<Schemas['TaskWritten']> {
+  const params = { path: byId(task), query: { runs }, header: { 'If-Match': `"${task.version}"` } };
+  return call(api.DELETE('/v1/namespaces/{ns}/tasks/{name}', { params }));
+}
+
+const CANCELLED_BY_OVERLAP: Record<string, string> = {
+  cancel_other: "a new run cancels the task's unfinished runs, because its overlap is `cancel_other`",
+  buffer_one: 'a new run cancels a run that waits for its turn, because the overlap is `buffer_one`',
+};
+
+export function triggerWarnings({ overlap }: Task): Warning[] {
+  const message = CANCELLED_BY_OVERLAP[overlap ?? ''];
+  return message ? [{ code: 'cancels_others', message }] : [];
+}
 
 export function pause(path: NamePath): Promise<Schemas['TaskWritten']> {
   return call(api.POST('/v1/namespaces/{ns}/tasks/{name}/pause', { params: { path } }));
@@ -37,7 +61,9 @@ export const TRIGGER: TaskAction = {
   past: 'Triggered',
   consequence: 'Each task gets one run now, even if it is paused.',
   requires: 'run',
-  async send(path, header) {
+  warnings: (task) => Promise.resolve(triggerWarnings(task)),
+  async send(task, header) {
+    const path = byId(task);
     const { run, deduplicated, warnings } = await call(
       api.POST('/v1/namespaces/{ns}/tasks/{name}/trigger', { params: { path, header } }),
     );
@@ -51,7 +77,7 @@ export const PAUSE: TaskAction = {
   consequence: 'Occurrences are skipped until a task is resumed. Runs that have started go on.',
   requires: 'write',
   state: 'active',
-  send: (path) => pause(path).then(outcomeOf),
+  send: (task) => pause(byId(task)).then(outcomeOf),
 };
 
 export const RESUME: TaskAction = {
@@ -60,8 +86,8 @@ export const RESUME: TaskAction = {
   consequence: 'Each task continues with its next occurrence.',
   requires: 'write',
   state: 'paused',
-  dryRun: (path) => resume(path, { dry_run: true }),
-  send: (path) => resume(path).then(outcomeOf),
+  warnings: async (task) => (await resume(byId(task), { dry_run: true })).warnings ?? [],
+  send: (task) => resume(byId(task)).then(outcomeOf),
 };
 
 export const DELETE: TaskAction = {
@@ -71,5 +97,5 @@ export const DELETE: TaskAction = {
     'A deleted task loses its history and never fires again. This cannot be undone. Its runs go on, unless they are cancelled.',
   requires: 'write',
   danger: true,
-  send: (path) => call(api.DELETE('/v1/namespaces/{ns}/tasks/{name}', { params: { path } })),
+  send: (task) => deleteTask(task),
 };
