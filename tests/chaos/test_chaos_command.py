@@ -193,8 +193,14 @@ def test_what_may_reach_production_is_refused(tmp_path):
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_task_that_a_handler_writes_is_guarded(tmp_path):
-    arguments = files(tmp_path, handler='app.client.put_task("u", url="https://pay.invalid/", delay=1)')
+SYNCED = {"tasks": [{"name": "u", "definition": {"target": QUEUE, "callback": {"url": "https://pay.invalid/"}}}]}
+
+
+@pytest.mark.parametrize(
+    "call", ['put_task("u", url="https://pay.invalid/", delay=1)', f"sync_tasks({SYNCED})"], ids=["put", "sync"]
+)
+def test_a_task_that_a_handler_writes_is_guarded(tmp_path, call):
+    arguments = files(tmp_path, handler=f"app.client.{call}")
     text = chaos(tmp_path, *arguments, "--check=true", "--", "python", "worker.py", status=2)
     assert "--allow webhook=pay.invalid" in text
 

@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use campanile_model::TaskSpec;
+use campanile_model::api::SyncRequest;
 
 use super::faults::{Kind, step_place};
 use super::proxy::{Error, Object, Proxy, get};
@@ -57,6 +58,14 @@ impl Proxy {
             ["tasks:batch"] => {
                 let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
                 lines.map(|line| self.admit_body(None, line)).collect::<Result<Vec<_>, _>>()?.join(&b'\n')
+            }
+            ["tasks:sync"] => {
+                let mut request: SyncRequest = serde_json::from_slice(&body)?;
+                for task in &mut request.tasks {
+                    let guarded = self.admit_body(Some(&task.name), task.definition.as_str().as_bytes())?;
+                    task.definition = serde_json::from_slice(&guarded)?;
+                }
+                serde_json::to_vec(&request)?
             }
             ["alerts", name] => {
                 let mut alert = serde_json::from_slice(&body)?;
