@@ -48,7 +48,7 @@ type SyncOptions struct {
 	Force bool `json:"force,omitempty"`
 	// DryRun reports what would happen, and changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
-	// Move moves live runs out of the queues that their tasks have left. It needs the permission "run".
+	// Move moves live runs out of the queues that their tasks have left.
 	Move    bool    `json:"move_runs,omitempty"`
 	Removed Removed `json:"removed,omitempty"`
 }

@@ -377,11 +377,8 @@ class Refusals(SyncCase):
         self.sync({"new": {}}, self.headers_with("read", "write"), removed="prune")
         self.assertEqual(self.tasks("state"), {"mail": "paused", "new": "active"})
 
-    def test_moving_runs_also_needs_run(self):
+    def test_moving_runs_needs_no_further_permission(self):
         self.sync({"mail": in_queue("before")})
         run = self.submit()["run"]
-        body = request({"mail": {}}, move_runs=True)
-        self.refused("forbidden", "POST", self.sync_path, body, self.headers_with("read", "write"))
-        self.assertEqual(self.claim(), [])
-        self.sync({"mail": {}}, self.headers_with("read", "write", "run"), move_runs=True)
+        self.sync({"mail": {}}, self.headers_with("read", "write"), move_runs=True)
         self.assertEqual(self.work(1, SUCCEED), [run])

@@ -25,7 +25,7 @@ pub struct SyncRequest {
     /// Reports what would happen, and changes nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dry_run: bool,
-    /// Moves live runs out of the queues that their tasks have left. It needs the permission `run`.
+    /// Moves live runs out of the queues that their tasks have left.
     #[serde(default, skip_serializing_if = "is_default")]
     pub move_runs: bool,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -3258,7 +3258,7 @@ class SyncRequest(TypedDict):
     force: NotRequired[bool]
     """Also takes over the tasks that another app or a person has written, unless they are in a set."""
     move_runs: NotRequired[bool]
-    """Moves live runs out of the queues that their tasks have left. It needs the permission `run`."""
+    """Moves live runs out of the queues that their tasks have left."""
     queues: NotRequired[list[str]]
     """Further queues of the app. The sync warns of an unnamed app's other tasks in these, and in its tasks'
     queues."""
