@@ -107,7 +107,7 @@ test('a lost answer is called unknown, and a second try starts no second run', a
 
   await open('tasks?search=r');
   await button(page.getByRole('main'), 'Trigger').click();
-  await loseNext(page, '/order/trigger');
+  await loseNext(page, `/${(await ns.task('order')).id}/trigger`);
   await button(dialog, 'Trigger').click();
   await expect(dialog.getByRole('listitem')).toHaveText([/order The outcome is unknown/]);
   await confirm(page, 'Trigger');
