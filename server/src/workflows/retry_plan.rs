@@ -355,7 +355,7 @@ impl Planner<'_> {
         if outlook.result.is_some() {
             return Ok(false);
         }
-        let line = match view.chains().plan_replaced(&walk.run, step.number, source, earlier)? {
+        let line = match view.chains().plan_replaced(&walk.run, step.number, source, earlier, view.level())? {
             None => return Ok(false),
             Some(Replaced::Failed) => {
                 let row = view.step_row(source.id, key)?;
@@ -613,7 +613,7 @@ impl Planner<'_> {
     /// Returns the plan for an item whose place other work has taken, or for work in doubt whose host has changed.
     fn guard(&self, walk: &Walk<'_>, step: NumberedStep<'_>, row: &StepRow) -> StoreResult<Option<Plan>> {
         let chains = self.view.chains();
-        let replaced = chains.plan_replaced_item(&walk.run, step, walk.source, row)?;
+        let replaced = chains.plan_replaced_item(&walk.run, step, walk.source, row, self.view.level())?;
         let is_redirected = chains.is_redirected(&walk.run, &step, false, row)?;
         Ok(replaced.or(is_redirected.then_some(Plan::Stop(StopReason::DoubtRedirected))))
     }

@@ -1,7 +1,7 @@
 //! Finds made work that a retry must not pass over: no undo takes it back, and other work would take its place.
 
 use campanile_model::{
-    CompiledStep, Join, NumberedStep, Plan, StepKey, StepRow, StepSet, StepState, StopReason, WorkflowRun,
+    CompiledStep, Join, Level, NumberedStep, Plan, Rule, StepKey, StepRow, StepSet, StepState, StopReason, WorkflowRun,
 };
 
 use super::reader::Chains;
@@ -19,10 +19,11 @@ pub enum Replaced {
     Stop(u32, StopReason),
 }
 
-/// Returns whether a person has asked to try a step again, by name or by a rejection.
-fn is_asked_for(run: &WorkflowRun, number: u32) -> bool {
+/// Returns whether a person has asked to try a step again. Below level 20, any rejection counts as that.
+fn is_asked_for(run: &WorkflowRun, number: u32, level: Level) -> bool {
     let is_named = run.retry.as_ref().is_some_and(|retry| retry.from.contains(number));
-    is_named || run.recovery.options.repeats_within(number) || run.recovery.was_rejected
+    let is_implied = run.recovery.was_rejected && !level.has(Rule::GuardsOutlastRejections);
+    is_named || is_implied || run.recovery.options.repeats_within(number)
 }
 
 impl Chains<'_> {
@@ -49,16 +50,17 @@ impl Chains<'_> {
         number: u32,
         source: &WorkflowRun,
         earlier: u32,
+        level: Level,
     ) -> StoreResult<Option<Replaced>> {
         let step = schema::compiled_step(self.0, run.version(), number)?;
-        if !step.does_work() || is_asked_for(run, number) {
+        if !step.does_work() || is_asked_for(run, number, level) {
             return Ok(None);
         }
         if step.races {
-            return Ok(self.has_lost_race(run, source, earlier)?.then_some(Replaced::Lost));
+            return Ok(self.has_lost_race(run, source, earlier, level)?.then_some(Replaced::Lost));
         }
         if !step.optional {
-            return self.stop_for_fallback(run, source, earlier);
+            return self.stop_for_fallback(run, source, earlier, level);
         }
         let only_conditions = run.repeats_optional();
         if !self.has_failed(source, earlier)?
@@ -83,8 +85,13 @@ impl Chains<'_> {
         step: NumberedStep<'_>,
         source: &WorkflowRun,
         row: &StepRow,
+        level: Level,
     ) -> StoreResult<Option<Plan>> {
-        if !step.tolerates_failures() || !row.has_failed() || is_asked_for(run, step.number) || run.repeats_optional() {
+        if !step.tolerates_failures()
+            || !row.has_failed()
+            || is_asked_for(run, step.number, level)
+            || run.repeats_optional()
+        {
             return Ok(None);
         }
         let Some(earlier) = schema::step_number(self.0, source.version(), &step.name)? else { return Ok(None) };
@@ -106,7 +113,7 @@ impl Chains<'_> {
     }
 
     /// Returns whether a step before `join: first` has had no effect, while a rival has a result that the retry keeps.
-    fn has_lost_race(self, run: &WorkflowRun, source: &WorkflowRun, earlier: u32) -> StoreResult<bool> {
+    fn has_lost_race(self, run: &WorkflowRun, source: &WorkflowRun, earlier: u32, level: Level) -> StoreResult<bool> {
         if self.may_have_effect(source, earlier)? {
             return Ok(false);
         }
@@ -118,7 +125,7 @@ impl Chains<'_> {
                 let rival = schema::compiled_step(self.0, source.version(), old)?;
                 let records = self.records(source, rival.numbered(old))?;
                 let has_won = !records.is_empty() && records.iter().all(|(_, found)| found.row.stands());
-                if has_won && !is_asked_for(run, new) && self.may_have_effect(source, old)? {
+                if has_won && !is_asked_for(run, new, level) && self.may_have_effect(source, old)? {
                     return Ok(true);
                 }
             }
@@ -127,7 +134,13 @@ impl Chains<'_> {
     }
 
     /// Stops before a step that is not optional, if its success would leave out work that its failure has led to.
-    fn stop_for_fallback(self, run: &WorkflowRun, source: &WorkflowRun, earlier: u32) -> StoreResult<Option<Replaced>> {
+    fn stop_for_fallback(
+        self,
+        run: &WorkflowRun,
+        source: &WorkflowRun,
+        earlier: u32,
+        level: Level,
+    ) -> StoreResult<Option<Replaced>> {
         let successors = schema::step_edges(self.0, source.version(), earlier)?.successors;
         for next in successors.iter().filter(|next| !matches!(next.join, Join::All | Join::Strict)) {
             let name = schema::compiled_step(self.0, source.version(), earlier)?.name;
@@ -139,7 +152,7 @@ impl Chains<'_> {
             if self.doubts_of(source, next.step)? > 0 {
                 return Ok(Some(Replaced::Stop(number, StopReason::DoubtDropped)));
             }
-            let is_accepted = run.recovery.options.keep.contains(number) || is_asked_for(run, number);
+            let is_accepted = run.recovery.options.keep.contains(number) || is_asked_for(run, number, level);
             if !is_accepted && later.undo.is_none() && self.may_have_effect(source, next.step)? {
                 return Ok(Some(Replaced::Stop(number, StopReason::MadeDropped)));
             }

@@ -210,6 +210,8 @@ rules! {
         RetriesRepeatFailures,
         /// A retry is refused if its task's `overlap` would cancel another run for it.
         RetriesCancelNothing,
+        /// After a rejection too, a retry does not run a step whose place other work has taken.
+        GuardsOutlastRejections,
         /// Calls, steps, parts, successors and callbacks have the labels of their run, and calls also its priority.
         InheritedLabels,
         /// A successor that does not exist becomes failed work, and a full quota drops no callback.

@@ -120,7 +120,7 @@ impl Driver<'_, '_> {
             return Ok(false);
         }
         let Some((source, earlier, _)) = self.earlier_step(key.step)? else { return Ok(false) };
-        match Chains(&self.apply.read()).plan_replaced(&self.run, key.step, &source, earlier)? {
+        match Chains(&self.apply.read()).plan_replaced(&self.run, key.step, &source, earlier, self.apply.level())? {
             None => return Ok(false),
             Some(Replaced::Failed) => {
                 let from = StepKey::whole(earlier);
@@ -147,7 +147,13 @@ impl Driver<'_, '_> {
         }
         let Some((source, ..)) = self.earlier_step(key.step)? else { return Ok(false) };
         let step = self.definition(key.step)?;
-        match Chains(&self.apply.read()).plan_replaced_item(&self.run, step.numbered(key.step), &source, row)? {
+        match Chains(&self.apply.read()).plan_replaced_item(
+            &self.run,
+            step.numbered(key.step),
+            &source,
+            row,
+            self.apply.level(),
+        )? {
             None => return Ok(false),
             Some(Plan::Keep) => {
                 self.end(key, StepRow { kept: true, ..row.clone() }, StepState::Failed, row.kept_error())?
