@@ -133,3 +133,30 @@ fn a_long_journal_takes_several_commands() {
     assert_eq!(erase(&mut m, "default", &[run]), 1);
     assert_eq!(rows_with_address(&m), 0);
 }
+
+#[test]
+fn a_retry_does_not_continue_an_erased_child_workflow() {
+    let mut m = Machine::new();
+    let queued = serde_json::to_value(queue_task().target).unwrap();
+    let child = serde_json::json!({"charge": {"target": queued}, "ship": {"needs": ["charge"], "target": queued}});
+    m.create("makes-the-queue", queue_task(), None);
+    let child_task = m.create("child", task_with(serde_json::json!({"target": {"workflow": {"steps": child}}})), None);
+    let parent = serde_json::json!({"target": {"workflow": {"steps": {"only": {"task": "child"}}}}});
+    m.create("parent", task_with(parent), None);
+    let failed = m.trigger("parent");
+    let refusal =
+        Completion::Failed { error: "no".into(), retry: api::RetryAsked::Never, prepared: Some(Outcome::Failed) };
+    for result in [Completion::Succeeded { output: None }, refusal] {
+        let leased = m.claim(claim_of("w", None, 1))[0];
+        m.complete("w", (leased.run, leased.token), result);
+    }
+    let child_run = m.view().ledger(child_task, &crate::LedgerQuery::default()).unwrap().items[0].run.unwrap();
+    m.run(Command::EraseRuns { namespace: "default".into(), cancel: Vec::new(), erase: vec![child_run] });
+    assert!(m.get_run(child_run).is_erased());
+
+    let action = WorkflowAction::Retry(RetrySteps::default());
+    let retry = Command::Workflow(Box::new(WorkflowCommand { namespace: "default".into(), run: failed, action }));
+    let Reply::Run(retry) = m.run(retry) else { panic!("the retry should start") };
+    assert_eq!(m.get_run(retry.run).state, RunState::Failed);
+    assert_eq!(m.claim(claim_of("w", None, 1)).len(), 0);
+}

@@ -36,7 +36,7 @@ impl Driver<'_, '_> {
             Some(latest) => self.run_to_continue(latest)?,
             None => self.earlier_run(key, row)?,
         };
-        let earlier = earlier.filter(|earlier| earlier.task == task.id);
+        let earlier = self.unless_erased(row, earlier.filter(|earlier| earlier.task == task.id))?;
         if let Some(earlier) = earlier.as_ref().filter(|_| row.record.latest.is_some())
             && self.waits_for_earlier_run(row, earlier, payload.as_ref())?
         {
@@ -84,6 +84,18 @@ impl Driver<'_, '_> {
                 Err(error)
             }
         }
+    }
+
+    /// Forgets the earlier run of a step if its data is erased. Rejects the step if it would then repeat work unasked.
+    fn unless_erased(&self, row: &StepRow, earlier: Option<Run>) -> ApplyResult<Option<Run>> {
+        let Some(erased) = earlier.as_ref().filter(|earlier| earlier.is_erased()) else { return Ok(earlier) };
+        let has_pieces = erased.is_workflow() || erased.details.journal.is_some() || erased.shards().is_some();
+        let is_asked_for = row.history.is_repeated || self.run.recovery.options.is_forced;
+        if (has_pieces || erased.state == RunState::Succeeded) && !is_asked_for {
+            let message = format!("the data of its run {} has been erased; use force to repeat the work", erased.id);
+            return reject(Code::RetryRefused, message);
+        }
+        Ok(None)
     }
 
     /// Returns whether a step waits for an earlier run of its task, or takes its result, instead of starting another.
