@@ -154,7 +154,8 @@ func (t Task[P, R]) Unschedule(ctx context.Context, c *Client, id string) (bool,
 	case "task_not_found":
 		return false, nil
 	case "run_live": // Deleting it with its failed runs would also cancel the live ones.
-		body := map[string]any{"target": stored.Target, "labels": stored.Labels}
+		// Its history must not keep the customer's payload.
+		body := map[string]any{"target": stored.Target, "labels": stored.Labels, "keep_versions": 1}
 		err = c.Do(ctx, Request{Method: http.MethodPut, Path: taskPath(name), Body: body}, &TaskInfo{})
 	}
 	return err == nil, err

@@ -108,7 +108,10 @@ impl<P: Serialize + DeserializeOwned + PartialEq, R> Task<P, R> {
         match client.delete_task(&stored.id.to_string(), DeleteTask::default()).await {
             // A task with failed runs can be deleted only if its live ones are cancelled too.
             Err(error) if error.code() == Some("run_live") => {
-                client.put_task(&name, &workflow_for(&self.name)?, Condition::None).await?;
+                let mut emptied = workflow_for(&self.name)?;
+                // Its history must not keep the customer's payload.
+                emptied.keep_versions = Some(1);
+                client.put_task(&name, &emptied, Condition::None).await?;
             }
             Err(error) if error.code() != Some("task_not_found") => return Err(error),
             _ => {}

@@ -126,6 +126,25 @@ class Schedules(Case):
         times = sorted(datetime.fromisoformat(job.scheduled_at) for _, job in self.calls)
         self.assertEqual(times, [times[0] + timedelta(seconds=number) for number in range(len(runs))])
 
+    def test_a_removal_and_an_erasure_leave_no_payload_even_after_a_failure(self):
+        app, _ = self.app()
+
+        @app.task()
+        def mail(address: str) -> None:
+            raise PermanentError("no such mailbox")
+
+        app.sync()
+        self.start(app.worker())
+        name = "mail/schedules/acme"
+        mail.schedule("acme", "dan@example.com", cron=EACH_SECOND, labels={"customer": "acme"})
+        wait_for("a failure", lambda: self.client.list_runs(name, state="failed")["items"])
+        self.assertTrue(mail.unschedule("acme"))
+        self.assertEqual(self.client.erase({"customer": "acme"})["remaining"], [])
+
+        runs = [self.client.get_run(run["id"]) for run in self.client.paginate(self.client.find_runs)]
+        self.assertNotIn("dan@", str([runs, self.client.get_task(name), self.client.list_versions(name)]))
+        self.assertRaises(ApiError, self.client.get_version, name, 1)
+
     def test_a_removal_lets_runs_finish_even_after_a_failure_or_a_lost_answer(self):
         lost = []
 

@@ -122,7 +122,10 @@ class Schedules:
         except CampanileError as error:
             if error.code == "run_live":
                 # The cluster keeps a task with failed runs, unless its live ones are cancelled too.
-                yield self._put(stored["name"], {"target": stored["target"], "labels": stored["labels"]})
+                # Its history must not keep the customer's payload.
+                yield self._put(
+                    stored["name"], {"target": stored["target"], "labels": stored["labels"], "keep_versions": 1}
+                )
             elif error.code != "task_not_found":
                 raise
 

@@ -173,7 +173,8 @@ export class Schedules {
     } catch (error) {
       if (!hasCode(error, 'run_live')) throw error;
       // The cluster keeps a task with failed work, unless its live runs are cancelled too.
-      await this.#client.putTask(name, { target, labels });
+      // Its history must not keep the customer's payload.
+      await this.#client.putTask(name, { target, labels, keep_versions: 1 });
     }
   }
 }
