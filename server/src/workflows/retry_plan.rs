@@ -26,6 +26,7 @@ const MAX_COST: u64 = 10 * limits::EXPRESSION_COST;
 pub const OUTLIVED: &str = "its result is stale, because a step before it was undone and has run again";
 
 const RELIED_ON: &str = "it has failed, and a later result relies on that";
+const CHILD_REPLACED: &str = "another task has taken the place of its child workflow, and starts from the beginning";
 
 /// Plans the retry of `source` in a version, with the payload that it would have.
 pub fn plan_steps(
@@ -604,7 +605,10 @@ impl Planner<'_> {
             line.why.push_str("; after that it runs again under a new id, because a step before it was undone");
         }
         if let Some(child) = child.filter(|_| planned == Plan::Run && work.kind == WorkKind::Child) {
-            "its child workflow goes on".clone_into(&mut line.why);
+            let task = view.chains().task_of(&run.context.namespace, &step.action)?;
+            let is_replaced = task.is_some_and(|task| task.id != child.context.task);
+            let why = if is_replaced { CHILD_REPLACED } else { "its child workflow goes on" };
+            why.clone_into(&mut line.why);
             input.map_or(Ok(()), |payload| self.child(walk, step, &row, &child, payload, outlook.is_certain))?;
         }
         Ok((line, None))
