@@ -146,6 +146,14 @@ fn check_workload(scenario: &Scenario) -> Result {
     require(!workload.workers || scenario.time_scale == TimeScale::Normal, &path("workers"), || {
         "`workers` cannot be combined with `time_scale = \"coarse\"`, because worker timeouts are not scaled".into()
     })?;
+    check_clients(scenario)?;
+    check_tasks(scenario)?;
+    check_operations(scenario)
+}
+
+fn check_clients(scenario: &Scenario) -> Result {
+    let workload = &scenario.workload;
+    let path = |key| ["workload", key];
     require((workload.clients == 0) == (workload.operations_per_second == 0), &["workload"], || {
         "`clients` and `operations_per_second` must be set together, but one of them is 0".into()
     })?;
@@ -158,8 +166,11 @@ fn check_workload(scenario: &Scenario) -> Result {
     })?;
     require(workload.operations.is_empty() || scenario.swarm.is_none(), &path("operations"), || {
         "explicit operations cannot be combined with a swarm; list the faults under [[faults]]".into()
-    })?;
-    for (name, spec) in &workload.tasks {
+    })
+}
+
+fn check_tasks(scenario: &Scenario) -> Result {
+    for (name, spec) in &scenario.workload.tasks {
         check_task(scenario, name, spec).map_err(|message| {
             ValidationError::new(["workload", "tasks", name], format!("task {name:?}: {message}"))
         })?;
@@ -167,7 +178,11 @@ fn check_workload(scenario: &Scenario) -> Result {
             format!("task {name:?} is a workflow or has a calendar, so `operations` cannot name it; use `jobs`")
         })?;
     }
-    for (i, operation) in workload.operations.iter().enumerate() {
+    Ok(())
+}
+
+fn check_operations(scenario: &Scenario) -> Result {
+    for (i, operation) in scenario.workload.operations.iter().enumerate() {
         let field_path = |field: &str| vec!["workload".into(), "operations".into(), i.to_string(), field.into()];
         if operation.at >= scenario.span {
             let message = format!("the operation is at {}, and the span ends at {}", operation.at, scenario.span);

@@ -222,18 +222,7 @@ impl Simulation {
             Cluster::new(scenario.nodes, level, scenario.time_scale, recorder.clone(), names, shift);
         cluster.webhook_secret = webhook_secret;
         cluster.has_secrets = has_secrets;
-        cluster.preferred_zone.clone_from(&scenario.preferred_zone);
-        let has_zones = scenario.preferred_zone.is_some() || !scenario.zones.is_empty();
-        cluster.zones = has_zones.then(|| scenario.zones.clone());
-        cluster.settings = scenario.settings;
-        cluster.is_in_process = scenario.workload.rules;
-        cluster.world.clone_from(&scenario.world);
-        cluster.has_host_names = plan
-            .faults
-            .iter()
-            .any(|planned| matches!(planned.fault, Fault::SlowLookups { .. } | Fault::FailingLookups));
-        cluster.fast_forward = scenario.workload.fast_forward.map(|span| FastForward::new(span, shift));
-        cluster.has_definitions = !scenario.workload.definitions.is_empty();
+        configure(&mut cluster, &scenario, &plan.faults, shift);
         let auth_rng = generate::auth_workload_rng(&scenario, namespace, seed);
         cluster.auth_enabled = auth_rng.is_some();
         let broker = Broker::new(seed, scenario.start, recorder.clone());
@@ -275,6 +264,7 @@ impl Simulation {
             [calendars, events, jobs, recovery, restore, machines, functions, rules].into_iter().flatten().collect();
         let definitions =
             WorkloadMachine::definitions(&scenario, stand_ins, receiver, nemesis.cluster.fast_forward.clone());
+        let workloads = Workloads { churn, workers, auth, workflows, others, definitions };
         let load = clients.perform(operations, founders);
         nemesis.run(scenario.span.to_std()).await;
 
@@ -285,27 +275,9 @@ impl Simulation {
         if nemesis.cluster.auth_enabled {
             nemesis.cluster.search_disks();
         }
-        // Stop the workloads, because a cluster that always has work never converges.
-        workers.iter().for_each(|workers| workers.window.stop_producing());
-        auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
-        workflows.iter().for_each(WorkflowMachine::stop);
-        others.iter().for_each(WorkloadMachine::stop);
+        workloads.stop();
         let converged = converge::wait(&mut nemesis, &nodes, bound, &recorder).await;
-        definitions.iter().for_each(WorkloadMachine::stop);
-        if let Some(churn) = churn
-            && converged
-        {
-            churn.finish(&mut nemesis, &recorder).await;
-        }
-        if let Some(workers) = workers {
-            finish_workload("worker", workers.task, &mut nemesis, &recorder).await;
-        }
-        if let Some(workflows) = workflows {
-            finish_workload("workflow", workflows.task, &mut nemesis, &recorder).await;
-        }
-        for other in others.into_iter().chain(definitions) {
-            finish_workload(other.name, other.task, &mut nemesis, &recorder).await;
-        }
+        workloads.finish(converged, &mut nemesis, &recorder).await;
         // Operators retry failed membership changes for a long time. Wait for them, or the final phase could send
         // requests to a node that is then removed.
         let has_final_phase = converged && scenario.final_phase && nemesis.wait_for_operators(bound * 4).await;
@@ -341,34 +313,59 @@ impl Simulation {
             read_final_state(&mut nemesis, &reader, namespace, &recorder).await;
         }
         gauges.record(&recorder);
-        // End the history here. The namespace deletion below is not a client operation, so only its result is recorded.
-        let t = recorder.now();
-        let messages = recorder.take_messages();
-        let mut events = recorder.take();
-        if converged && namespace != DEFAULT_NAMESPACE {
-            let event = match delete_namespace(&nemesis, &reader, namespace).await {
-                Ok(deletion) => Event::NamespaceDeleted(deletion),
-                Err(error) => Event::ObservationFailed {
-                    node: NodeId(0),
-                    what: "the result of deleting the clients' namespace".into(),
-                    error,
-                },
-            };
-            events.push(Timed { t, event });
-        }
-        in_process::stop();
-        let marks =
-            sim::marks().into_iter().map(|(mark, count)| Event::Sometimes { mark: mark.name().to_owned(), count });
-        events.extend(marks.map(|event| Timed { t, event }));
-        Outcome {
-            messages,
-            events,
-            network_messages: madsim::net::NetSim::current().stat().msg_count,
-            elapsed: started.elapsed(),
-            disks: nemesis.cluster.hosts.values().map(|host| host.disk.stats()).collect(),
-            omitted: nemesis.omitted(),
-            clock_steps: nemesis.cluster.fast_forward.iter().flat_map(FastForward::steps).collect(),
-        }
+        end_history(&nemesis, &reader, namespace, converged, &recorder, started).await
+    }
+}
+
+/// Gives the cluster what the scenario and its faults ask for. `shift` is the simulated clock's offset, in milliseconds.
+fn configure(cluster: &mut Cluster, scenario: &Scenario, faults: &[PlannedFault], shift: i64) {
+    cluster.preferred_zone.clone_from(&scenario.preferred_zone);
+    let has_zones = scenario.preferred_zone.is_some() || !scenario.zones.is_empty();
+    cluster.zones = has_zones.then(|| scenario.zones.clone());
+    cluster.settings = scenario.settings;
+    cluster.is_in_process = scenario.workload.rules;
+    cluster.world.clone_from(&scenario.world);
+    cluster.has_host_names =
+        faults.iter().any(|planned| matches!(planned.fault, Fault::SlowLookups { .. } | Fault::FailingLookups));
+    cluster.fast_forward = scenario.workload.fast_forward.map(|span| FastForward::new(span, shift));
+    cluster.has_definitions = !scenario.workload.definitions.is_empty();
+}
+
+/// Deletes the clients' namespace if the cluster has converged, and returns all that was recorded.
+async fn end_history(
+    nemesis: &Nemesis,
+    reader: &NodeHandle,
+    namespace: &'static str,
+    converged: bool,
+    recorder: &Recorder,
+    started: tokio::time::Instant,
+) -> Outcome {
+    // The deletion is not a client operation, so only its result is recorded.
+    let t = recorder.now();
+    let messages = recorder.take_messages();
+    let mut events = recorder.take();
+    if converged && namespace != DEFAULT_NAMESPACE {
+        let event = match delete_namespace(nemesis, reader, namespace).await {
+            Ok(deletion) => Event::NamespaceDeleted(deletion),
+            Err(error) => Event::ObservationFailed {
+                node: NodeId(0),
+                what: "the result of deleting the clients' namespace".into(),
+                error,
+            },
+        };
+        events.push(Timed { t, event });
+    }
+    in_process::stop();
+    let marks = sim::marks().into_iter().map(|(mark, count)| Event::Sometimes { mark: mark.name().to_owned(), count });
+    events.extend(marks.map(|event| Timed { t, event }));
+    Outcome {
+        messages,
+        events,
+        network_messages: madsim::net::NetSim::current().stat().msg_count,
+        elapsed: started.elapsed(),
+        disks: nemesis.cluster.hosts.values().map(|host| host.disk.stats()).collect(),
+        omitted: nemesis.omitted(),
+        clock_steps: nemesis.cluster.fast_forward.iter().flat_map(FastForward::steps).collect(),
     }
 }
 
@@ -440,6 +437,46 @@ fn start_receiver(recorder: Recorder) -> Receiver {
         machine.spawn(receiver::serve(address, receiver.clone(), respond));
     }
     receiver
+}
+
+/// The workloads that run beside the clients.
+struct Workloads {
+    churn: Option<ChurnMachine>,
+    workers: Option<WorkerMachine>,
+    auth: Option<AuthMachine>,
+    workflows: Option<WorkflowMachine>,
+    others: Vec<WorkloadMachine>,
+    definitions: Option<WorkloadMachine>,
+}
+
+impl Workloads {
+    /// Stops producing work, because a cluster that always has work never converges.
+    fn stop(&self) {
+        self.workers.iter().for_each(|workers| workers.window.stop_producing());
+        self.auth.iter().for_each(|auth| auth.stop.store(true, Ordering::Relaxed));
+        self.workflows.iter().for_each(WorkflowMachine::stop);
+        self.others.iter().for_each(WorkloadMachine::stop);
+    }
+
+    /// Waits until each workload has recorded its final state.
+    async fn finish(self, converged: bool, nemesis: &mut Nemesis, recorder: &Recorder) {
+        let Self { churn, workers, workflows, others, definitions, .. } = self;
+        definitions.iter().for_each(WorkloadMachine::stop);
+        if let Some(churn) = churn
+            && converged
+        {
+            churn.finish(nemesis, recorder).await;
+        }
+        if let Some(workers) = workers {
+            finish_workload("worker", workers.task, nemesis, recorder).await;
+        }
+        if let Some(workflows) = workflows {
+            finish_workload("workflow", workflows.task, nemesis, recorder).await;
+        }
+        for other in others.into_iter().chain(definitions) {
+            finish_workload(other.name, other.task, nemesis, recorder).await;
+        }
+    }
 }
 
 /// The clients' machine.

@@ -57,31 +57,33 @@ pub fn triggered(triggered: &Triggered) -> String {
 /// Formats a task, omitting unset fields and most defaults.
 pub fn task(task: &TaskView) -> String {
     let spec = &task.spec;
-    let defaults = TaskSpec::new(Vec::new(), spec.target.clone());
-    let unless_default = |changed: bool, text: String| if changed { text } else { String::new() };
-    let optional = |value: Option<String>| value.unwrap_or_default();
-    let (headers, is_signed, fair_key) = match &spec.target {
-        Target::Http(http) => (pairs(&http.headers, ": "), http.signing_secret.is_some(), None),
-        Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
-        Target::Exec(_)
-        | Target::Handler(_)
-        | Target::Workflow(_)
-        | Target::Publish(_)
-        | Target::Backup(_)
-        | Target::Plugin(_) => (String::new(), false, None),
-    };
-    let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
-    let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
+    let fields = key_values([state_fields(task), target_fields(spec), run_fields(spec), flow_fields(spec)].concat());
     let workflow = spec.target.workflow();
+    match workflow.filter(|workflow| workflow.all_steps().count() <= MAX_STEPS_SHOWN).map(Drawing::of) {
+        Some(Ok(drawing)) => format!("{fields}\n{}", drawing.render(Format::Tree)),
+        _ if workflow.is_some() => format!("{fields}\n`campanile workflow graph {}` shows the steps", task.name),
+        _ => fields,
+    }
+}
+
+/// The names and values of a task's fields. An empty value is not shown.
+type Fields = Vec<(&'static str, String)>;
+
+fn unless_default(is_changed: bool, text: String) -> String {
+    if is_changed { text } else { String::new() }
+}
+
+fn optional(value: Option<String>) -> String {
+    value.unwrap_or_default()
+}
+
+fn state_fields(task: &TaskView) -> Fields {
+    let spec = &task.spec;
     let clock = Clock::of(spec);
     let status = task.status.clone().unwrap_or_default();
     let last = status.last_result.zip(status.last_run).zip(status.last_finished_at);
     let failures = status.consecutive_failures;
-    let attempts = match spec.delivery {
-        campanile_model::Delivery::AtMostOnce => "1".to_owned(),
-        _ => format!("up to {}", spec.retry.max_attempts),
-    };
-    let fields = key_values(vec![
+    vec![
         ("name", task.name.clone()),
         ("id", task.id.to_string()),
         ("namespace", task.namespace.clone()),
@@ -102,6 +104,24 @@ pub fn task(task: &TaskView) -> String {
         ("last success", optional(status.last_success.map(|at| clock.show(at)))),
         ("failures", unless_default(failures > 0, format!("{failures} in a row"))),
         ("description", optional(spec.description.clone())),
+    ]
+}
+
+fn target_fields(spec: &TaskSpec) -> Fields {
+    let (headers, is_signed, fair_key) = match &spec.target {
+        Target::Http(http) => (pairs(&http.headers, ": "), http.signing_secret.is_some(), None),
+        Target::Queue(queue) => (String::new(), false, queue.fair_key.clone()),
+        Target::Exec(_)
+        | Target::Handler(_)
+        | Target::Workflow(_)
+        | Target::Publish(_)
+        | Target::Backup(_)
+        | Target::Plugin(_) => (String::new(), false, None),
+    };
+    let worker_labels = spec.target.labels().map(|labels| pairs(labels, "=")).unwrap_or_default();
+    let exec = if let Target::Exec(exec) = &spec.target { Some(exec) } else { None };
+    let workflow = spec.target.workflow();
+    vec![
         ("target", target(spec)),
         ("parallel", optional(workflow.and_then(|workflow| workflow.parallel).map(|max| format!("{max} at a time")))),
         ("fail fast", unless_default(workflow.is_some_and(|workflow| workflow.fail_fast), "yes".into())),
@@ -114,6 +134,18 @@ pub fn task(task: &TaskView) -> String {
         ("plain variables", exec.map(|exec| pairs(&exec.vars, "=")).unwrap_or_default()),
         ("directory", optional(exec.and_then(|exec| exec.cwd.clone()))),
         ("user", optional(exec.and_then(|exec| exec.user.clone()))),
+    ]
+}
+
+fn run_fields(spec: &TaskSpec) -> Fields {
+    let defaults = TaskSpec::new(Vec::new(), spec.target.clone());
+    let workflow = spec.target.workflow();
+    let clock = Clock::of(spec);
+    let attempts = match spec.delivery {
+        campanile_model::Delivery::AtMostOnce => "1".to_owned(),
+        _ => format!("up to {}", spec.retry.max_attempts),
+    };
+    vec![
         ("payload", optional(spec.payload.as_ref().map(|payload| payload.as_str().into()))),
         ("labels", pairs(&spec.labels, "=")),
         ("run labels", pairs(&spec.run_labels, "=")),
@@ -128,6 +160,12 @@ pub fn task(task: &TaskView) -> String {
         ("starts", optional(spec.start_at.map(|at| clock.show(at)))),
         ("ends", optional(spec.end_at.map(|at| clock.show(at)))),
         ("pauses after", optional(spec.pause_on_failure.map(|runs| format!("{runs} failed runs in a row")))),
+    ]
+}
+
+fn flow_fields(spec: &TaskSpec) -> Fields {
+    let defaults = TaskSpec::new(Vec::new(), spec.target.clone());
+    vec![
         (
             "concurrency",
             optional(spec.concurrency.as_ref().map(|policy| {
@@ -164,12 +202,7 @@ pub fn task(task: &TaskView) -> String {
         ("on end", optional(spec.on_end.clone())),
         ("callback", optional(spec.callback.as_ref().map(|receiver| receiver.url.clone()))),
         ("on finish", unless_default(spec.on_finish != defaults.on_finish, json_name(spec.on_finish))),
-    ]);
-    match workflow.filter(|workflow| workflow.all_steps().count() <= MAX_STEPS_SHOWN).map(Drawing::of) {
-        Some(Ok(drawing)) => format!("{fields}\n{}", drawing.render(Format::Tree)),
-        _ if workflow.is_some() => format!("{fields}\n`campanile workflow graph {}` shows the steps", task.name),
-        _ => fields,
-    }
+    ]
 }
 
 /// Formats a task's next occurrence. That of a paused task will not fire, so it gets no countdown.

@@ -11,7 +11,7 @@ use campanile_model::api::{Change, LedgerView, OriginView, TaskView};
 use campanile_model::{Kind, Reason, RunId, Schedule, Tally, TaskId, TaskSpec, TaskStatus, Timestamp};
 
 use crate::checks::operations::operations;
-use crate::history::{Action, Event, History, Outcome};
+use crate::history::{Action, Event, History, Outcome, TaskRow};
 use crate::oracle::{self, Anchors};
 
 /// Everything that a history records about one task.
@@ -151,38 +151,7 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
                     from_log: true,
                     checkable_after: Timestamp::MIN,
                 });
-                let newest = timeline.versions.last().map_or(0, |version| version.number);
-                if row.version > newest {
-                    if let Some(before) = timeline.versions.last_mut() {
-                        before.ended_at.get_or_insert(time);
-                    }
-                    timeline.versions.push(Version {
-                        number: row.version,
-                        at: time,
-                        specs: specs.candidates(row.task, row.version, &row.name, t),
-                        since: Vec::new(),
-                        decided_until: row.decided_until,
-                        is_exhausted: false,
-                        starts_finished: newest == 0 && row.status == TaskStatus::Finished,
-                        next: row.next.map(|next| next.scheduled_at),
-                        ended_at: None,
-                        is_paused: false,
-                        resumed_at: None,
-                    });
-                }
-                if let Some(version) = timeline.versions.iter_mut().rev().find(|version| version.number == row.version)
-                {
-                    version.decided_until = version.decided_until.max(row.decided_until);
-                    version.is_exhausted |= row.remaining == Some(0);
-                    if version.is_paused && row.status != TaskStatus::Paused {
-                        version.resumed_at = Some(time);
-                    }
-                    version.is_paused = row.status == TaskStatus::Paused;
-                    if row.status == TaskStatus::Deleted {
-                        version.ended_at.get_or_insert(time);
-                    }
-                }
-                timeline.last = LastState { status: row.status, decided_until: row.decided_until, tally: row.tally, t };
+                add_row(timeline, row, &specs, time, t);
             }
             // The first row of a run is its fire.
             Event::Run(row) if row.index == row.run.place().index() => {
@@ -229,16 +198,7 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
         timeline.triggered = triggered.get(id).copied().unwrap_or(0);
         timeline.ledger = ledgers.get(id).copied();
         timeline.decisions.sort_by_key(|decision| (decision.version, decision.first));
-        for position in 0..timeline.versions.len() {
-            let starts_finished = coverage::stays_exhausted(timeline, position);
-            timeline.versions[position].starts_finished |= starts_finished;
-            let since = timeline.versions[position]
-                .specs
-                .iter()
-                .map(|spec| coverage::since(timeline, position, spec))
-                .collect();
-            timeline.versions[position].since = since;
-        }
+        find_version_starts(timeline);
     }
     if timelines.is_empty() {
         for (id, (view, t)) in finals {
@@ -248,6 +208,52 @@ pub fn build_timelines(history: &History) -> Vec<TaskTimeline<'_>> {
         }
     }
     timelines.into_values().collect()
+}
+
+/// Adds a row of the task, which the log wrote at `time` and the history recorded at `t`.
+fn add_row<'h>(timeline: &mut TaskTimeline<'h>, row: &TaskRow, specs: &Specs<'h>, time: Timestamp, t: u64) {
+    let newest = timeline.versions.last().map_or(0, |version| version.number);
+    if row.version > newest {
+        if let Some(before) = timeline.versions.last_mut() {
+            before.ended_at.get_or_insert(time);
+        }
+        timeline.versions.push(Version {
+            number: row.version,
+            at: time,
+            specs: specs.candidates(row.task, row.version, &row.name, t),
+            since: Vec::new(),
+            decided_until: row.decided_until,
+            is_exhausted: false,
+            starts_finished: newest == 0 && row.status == TaskStatus::Finished,
+            next: row.next.map(|next| next.scheduled_at),
+            ended_at: None,
+            is_paused: false,
+            resumed_at: None,
+        });
+    }
+    if let Some(version) = timeline.versions.iter_mut().rev().find(|version| version.number == row.version) {
+        version.decided_until = version.decided_until.max(row.decided_until);
+        version.is_exhausted |= row.remaining == Some(0);
+        if version.is_paused && row.status != TaskStatus::Paused {
+            version.resumed_at = Some(time);
+        }
+        version.is_paused = row.status == TaskStatus::Paused;
+        if row.status == TaskStatus::Deleted {
+            version.ended_at.get_or_insert(time);
+        }
+    }
+    timeline.last = LastState { status: row.status, decided_until: row.decided_until, tally: row.tally, t };
+}
+
+/// Finds when each version's occurrences begin, and whether it has any.
+fn find_version_starts(timeline: &mut TaskTimeline) {
+    for position in 0..timeline.versions.len() {
+        let starts_finished = coverage::stays_exhausted(timeline, position);
+        timeline.versions[position].starts_finished |= starts_finished;
+        let since =
+            timeline.versions[position].specs.iter().map(|spec| coverage::since(timeline, position, spec)).collect();
+        timeline.versions[position].since = since;
+    }
 }
 
 /// Builds a timeline from a task's final state and ledger, for histories without a log.
