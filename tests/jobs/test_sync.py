@@ -222,12 +222,35 @@ class RemovedTasks(SyncCase):
         self.sync({"report": {}})
         self.put(schedule.replace("/", "%2F"), target, labels=labels, **YEARLY)
         warnings = self.checked_sync({"new": {}}, removed="prune")[1]
-        self.assertRegex(warnings, '^.*"report".*the schedules report/schedules/…, which trigger it$')
+        self.assertRegex(warnings, '^.*"report".*triggered by the task "report/schedules/acme".*cannot delete it.*$')
+        self.assertRegex(self.checked_sync({"new": {}})[1], '^.*"report".*triggered by the task.*former name.*$')
         self.assertEqual(self.tasks("state"), {"report": "paused", schedule: "active", "new": "active"})
         # An SDK leaves this of a schedule that it removes while it has failed runs.
         self.put(schedule.replace("/", "%2F"), target, labels=labels)
         self.sync({"new": {}}, removed="prune")
         self.assertEqual(self.tasks("state"), {schedule: "active", "new": "active"})
+
+    def test_a_prune_spares_what_a_live_run_or_a_task_that_stays_triggers(self):
+        def workflow(**steps):
+            return {"target": {"workflow": {"steps": {"ask": {"signal": {}}, **steps}}}}
+
+        order = workflow(ship={"task": "ship", "needs": ["ask"], "undo": {"task": "recall"}})
+        self.sync({"order": order, "ship": {"on_failure": "alert"}, "recall": {}, "alert": {}, "receipt": {}})
+        run = self.node.trigger(self.path, "order")
+        code = {"order": workflow(), "mail": {"on_success": "receipt"}}
+        users = f'"alert".*task "ship".*\n.*"recall".*run {run}.*\n.*"receipt".*task "mail".*\n.*"ship".*run {run}'
+        self.assertRegex(self.checked_sync(code, removed="prune")[1], users)
+        self.assertEqual(len(self.tasks("state")), 6)
+
+        self.call("POST", f"runs/{run}/cancel")
+        wait_for("the run's end", lambda: self.call("GET", f"runs/{run}")["state"] == "cancelled")
+        self.sync(code, removed="prune")
+        self.assertCountEqual(self.tasks("state"), ["order", "mail", "receipt"])
+
+    def test_a_prune_deletes_a_task_together_with_its_only_caller(self):
+        self.sync({"callee": {}, "caller": {"durable": {"calls": ["callee"]}}})
+        self.checked_sync({"new": {}}, removed="prune")
+        self.assertEqual(self.tasks("state"), {"new": "active"})
 
     def fire_a_one_time_task(self):
         """Returns the app's code, and the task's run, which the test holds."""
@@ -264,7 +287,9 @@ class Renames(SyncCase):
         self.call("POST", "tasks/b/pause")
         changes, warnings = self.checked_sync(new, removed="prune")
         self.assertEqual(changes, {"x": "created", "y": "created"})
-        self.assertRegex(warnings, '^the task "x", formerly "a", may run beside the runs of its former name.*$')
+        self.assertRegex(
+            warnings, '^the task "x", formerly "a", may run beside.*\n.*"y" takes over the pause of "b".*$'
+        )
         self.assertEqual(self.scheduled(), ["x", "y"])
         self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "x": "active", "y": "paused"})
         self.checked_sync(old, removed="prune")
@@ -291,9 +316,51 @@ class Renames(SyncCase):
         new = {"x": {**fields, "former_names": ["a"]}}
         self.sync({"a": fields})
         wait_for("the run", lambda: self.runs("a"))
-        self.assertRegex(self.sync(new)[1], "^.*created paused\n.*interval again\n.*overlap$")
+        self.assertRegex(self.sync(new)[1], "^.*limited runs.*paused\n.*interval again\n.*overlap$")
         self.assertNotIn("formerly", self.sync(new)[1])
         self.assertEqual((self.tasks("state")["x"], self.runs("x")), ("paused", []))
+
+    def test_the_rollback_of_a_rename_does_not_repeat_limited_runs(self):
+        old = {"a": {"schedules": [{"delay": "1ms"}]}, "b": {"schedules": [{"every": "100ms"}], "remaining": 2}}
+        self.sync(old)
+        wait_for("the ends", lambda: set(self.tasks("state").values()) == {"finished"})
+        self.sync({"x": {**old["a"], "former_names": ["a"]}, "y": {**old["b"], "former_names": ["b"]}})
+        for _ in range(2):
+            self.sync(old)
+            self.assertNotIn("active", self.tasks("state").values())
+        self.assertEqual([len(self.runs(name)) for name in "abxy"], [1, 2, 0, 0])
+
+    def test_a_persons_pause_outlasts_a_rollback_and_the_next_deploy(self):
+        old = {"a": YEARLY, "b": YEARLY}
+        new = {"x": {**YEARLY, "former_names": ["a"]}, "y": {**YEARLY, "former_names": ["b"]}}
+        self.sync(old)
+        self.sync(new)
+        self.call("POST", "tasks/x/pause")
+        self.assertIn('"a" takes over the pause of "x"', self.checked_sync(old)[1])
+        self.sync(old)
+        self.assertEqual(self.tasks("state"), {"a": "paused", "b": "active", "x": "paused", "y": "paused"})
+        self.call("POST", "tasks/b/pause")
+        for _ in range(2):
+            self.checked_sync(new)
+            self.assertEqual(self.tasks("state"), dict.fromkeys("abxy", "paused"))
+
+    def test_an_occurrence_that_jitter_holds_back_fires_in_a_rename_and_in_its_rollback(self):
+        fields = {"schedules": [{"cron": "* * * * * *"}], "jitter": "1h", "catch_up": {"policy": "fire_all"}}
+        self.sync({"a": fields})
+        for name, code in (("a", {"x": {**fields, "former_names": ["a"]}}), ("x", {"a": fields})):
+            held = self.tasks("next")[name]["scheduled_at"]
+            wait_for("the occurrence", lambda held=held: datetime.now(UTC) > datetime.fromisoformat(held))
+            self.sync(code)
+            self.assertIn(held, [run["scheduled_at"] for run in self.runs(name)])
+
+    def test_a_task_is_not_created_beside_a_former_name_that_a_person_wrote_and_that_fires(self):
+        self.put("a", **YEARLY)
+        code = {"x": {**YEARLY, "former_names": ["a"]}}
+        changes, warnings = self.checked_sync(code)
+        self.assertEqual((changes, self.scheduled()), ({"x": "skipped"}, ["a"]))
+        self.assertRegex(warnings, '`force`.*\n.*"x": its former name "a" still fires')
+        self.checked_sync(code, force=True)
+        self.assertEqual(self.scheduled(), ["x"])
 
 
 class SeveralAtOnce(SyncCase):
@@ -324,6 +391,22 @@ class SeveralAtOnce(SyncCase):
         self.assertEqual(self.scheduled(), ["mail", "x"])
         self.sync_on_all_nodes(request(old, removed="pause"))
         self.assertEqual(self.tasks("state"), {**dict.fromkeys(old, "active"), "x": "paused"})
+
+    def test_one_name_fires_after_a_rename_and_its_rollback_at_once(self):
+        numbers = range(20)
+        old = {f"old-{number}": YEARLY for number in numbers}
+        new = {f"new-{number}": {**YEARLY, "former_names": [f"old-{number}"]} for number in numbers}
+        self.sync(old)
+
+        def sync(node, code):
+            wait_for("a sync without a conflict", lambda: node.send("POST", self.sync_path, request(code))[0] == 200)
+
+        for _ in range(3):
+            with ThreadPoolExecutor(2) as threads:
+                list(threads.map(sync, self.nodes, (old, new)))
+            states = self.tasks("state")
+            firing = [int(name.split("-")[1]) for name in self.scheduled() if states[name] == "active"]
+            self.assertCountEqual(firing, numbers)
 
     def test_only_one_of_two_apps_gets_a_name(self):
         self.sync_on_all_nodes(request({"mail": {}}), request({"mail": {}}, app="billing"))

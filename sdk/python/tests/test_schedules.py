@@ -187,7 +187,7 @@ class Schedules(Case):
         without, _ = self.app(name="other")
         with self.assertLogs("campanile") as logs:
             without.sync(removed="prune")
-        self.assertIn("the schedules report/schedules/…, which trigger it", logs.output[0])
+        self.assertIn('triggered by the task "report/schedules/acme"', logs.output[0])
 
         app, renamed = self.app(name="summary", former_names=["report"])
         app.sync(removed="prune")

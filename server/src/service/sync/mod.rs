@@ -5,6 +5,8 @@
 
 mod declared;
 mod removed;
+mod renames;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -14,14 +16,13 @@ use campanile_model::{
     APP_LABEL, APP_NAME_LABEL, Code, Level, PauseTask, Rejection, Right, SET_LABEL, TaskId, TaskName, TaskSpec,
     TaskState, TaskStatus, Timestamp, limits,
 };
+use campanile_store::{TaskQuery, View};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::field_checks::check_count;
 use super::{Consistency, Principal, Service, ServiceError, ServiceResult, op};
 use crate::definition::{self, Definition};
 
-/// Names the task that has taken over the schedules of a former one.
-const RENAMED_LABEL: &str = "campanile/app-renamed-to";
 /// Marks a pause as a sync's, so that the sync of a rollback ends it.
 const PAUSE_REASON: &str = "the task is no longer in its app's code";
 /// How often a task is tried while other writers change it.
@@ -41,7 +42,8 @@ impl Service {
         let names = distinct_names(&tasks)?;
         let mut left = self.read_app_tasks(tasks, request.app.clone()).await?;
         request.queues.extend(left.iter().filter_map(|task| task.definition.spec().target.queue()));
-        let sync = Syncer { service: self, by, namespace, request, names, rolled_back: Mutex::default() };
+        let calls = left.iter().flat_map(Declared::names_with_calls).collect();
+        let sync = Syncer { service: self, by, namespace, request, names, calls, rolled_back: Mutex::default() };
 
         let mut changes = BTreeMap::new();
         let mut warnings = Vec::new();
@@ -77,6 +79,14 @@ struct Declared {
     definition: Definition,
 }
 
+impl Declared {
+    /// Returns each of its names with the tasks that it triggers.
+    fn names_with_calls(&self) -> impl Iterator<Item = (String, Vec<String>)> {
+        let names = self.former_names.iter().chain([&self.name]);
+        names.map(|name| (name.clone(), users::calls(self.definition.spec())))
+    }
+}
+
 /// A task in the cluster.
 struct Stored {
     state: TaskState,
@@ -85,6 +95,24 @@ struct Stored {
 }
 
 impl Stored {
+    fn read(view: &View, name: &TaskName) -> ServiceResult<Option<Self>> {
+        let found = view.find_task(name)?;
+        let Some(state) = found.filter(|task| task.status != TaskStatus::Deleted) else { return Ok(None) };
+        let Some(spec) = view.spec(state.id, state.version)? else { return Ok(None) };
+        let latest_pause = view.pauses(state.id)?.0.pop().map(|(pause, resume)| PauseView::new(pause, resume));
+        let has_own_reason = latest_pause.is_some_and(|pause| pause.reason.as_deref() == Some(PAUSE_REASON));
+        Ok(Some(Self { is_paused_by_sync: state.status == TaskStatus::Paused && has_own_reason, state, spec }))
+    }
+
+    fn is_paused_by_person(&self) -> bool {
+        self.state.status == TaskStatus::Paused && !self.is_paused_by_sync
+    }
+
+    /// Returns whether a schedule or an event can still start a run.
+    fn fires(&self) -> bool {
+        self.state.status == TaskStatus::Active && (self.state.next.is_some() || !self.spec.triggers.is_empty())
+    }
+
     fn label(&self, key: &str) -> Option<&str> {
         self.spec.labels.get(key).map(String::as_str)
     }
@@ -103,6 +131,8 @@ struct Syncer<'a> {
     request: SyncRequest,
     /// The names in the code, with the former ones.
     names: BTreeSet<String>,
+    /// The tasks that each of those triggers.
+    calls: BTreeMap<String, Vec<String>>,
     /// The newer names that the rollback of a rename has paused and reported.
     rolled_back: Mutex<BTreeSet<TaskId>>,
 }
@@ -114,13 +144,7 @@ impl Syncer<'_> {
 
     async fn find(&self, name: &str) -> ServiceResult<Option<Stored>> {
         self.service.barrier(Consistency::Linearizable).await?;
-        let view = self.service.view();
-        let found = view.find_task(&self.task_name(name))?;
-        let Some(state) = found.filter(|task| task.status != TaskStatus::Deleted) else { return Ok(None) };
-        let Some(spec) = view.spec(state.id, state.version)? else { return Ok(None) };
-        let latest_pause = view.pauses(state.id)?.0.pop().map(|(pause, resume)| PauseView::new(pause, resume));
-        let has_own_reason = latest_pause.is_some_and(|pause| pause.reason.as_deref() == Some(PAUSE_REASON));
-        Ok(Some(Stored { is_paused_by_sync: state.status == TaskStatus::Paused && has_own_reason, state, spec }))
+        Stored::read(&self.service.view(), &self.task_name(name))
     }
 
     /// Returns why the task is not this app's to write.
@@ -141,18 +165,35 @@ impl Syncer<'_> {
     }
 
     /// Pauses a task, unless it is paused or has finished.
-    async fn pause(&self, task: &mut Stored) -> ServiceResult<()> {
+    async fn pause(&self, task: &mut Stored, reason: &str) -> ServiceResult<()> {
         if task.state.status != TaskStatus::Active {
             return Ok(());
         }
         if !self.request.dry_run {
             let request_id = self.by.actor().request.clone();
-            let by = self.by.with_request_info(Some(PAUSE_REASON.to_owned()), request_id, Some(self.by.author().name));
+            let by = self.by.with_request_info(Some(reason.to_owned()), request_id, Some(self.by.author().name));
             let pause = PauseTask { task: task.by_id(), if_version: Some(task.state.version), author: None };
             task.state.version = self.service.pause_task(&by, pause).await?.version;
         }
         task.state.status = TaskStatus::Paused;
         Ok(())
+    }
+
+    /// Reads all of the namespace's tasks that match, as they are after this sync's writes so far.
+    async fn list(&self, query: TaskQuery) -> ServiceResult<Vec<TaskState>> {
+        self.service.barrier(Consistency::Linearizable).await?;
+        let namespace = self.namespace.to_owned();
+        let mut query = TaskQuery { namespace, exclude_parts: true, max: limits::PAGE_ITEMS, ..query };
+        let mut tasks = Vec::new();
+        loop {
+            let page_query = query.clone();
+            let page = self.service.read(self.namespace, move |view| Ok(view.list_tasks(&page_query)?)).await?;
+            tasks.extend(page.items);
+            query.after = page.next;
+            if query.after.is_none() {
+                return Ok(tasks);
+            }
+        }
     }
 }
 
@@ -196,8 +237,7 @@ fn read_definition(task: &AppTask, app: Option<&str>, now: Timestamp, level: Lev
 fn take_callees(tasks: &mut Vec<Declared>) -> Vec<Declared> {
     let names: BTreeSet<String> = tasks.iter().map(|task| task.name.clone()).collect();
     let is_callee = |task: &mut Declared| {
-        let references = task.definition.spec().references();
-        !references.iter().filter_map(|it| it.task()).any(|name| name != task.name && names.contains(name))
+        !users::calls(task.definition.spec()).iter().any(|name| *name != task.name && names.contains(name))
     };
     let callees: Vec<_> = tasks.extract_if(.., is_callee).collect();
     if callees.is_empty() { std::mem::take(tasks) } else { callees }
