@@ -127,7 +127,7 @@ test('a deploy prunes neither a schedule nor its task, and a rename keeps it', a
   await unrelated.schedule('a', 1, YEARLY);
   assert.match(warnings.pop(), /fail until the app's sync has written the task "unrelated"/);
   await without.sync({ removed: 'prune' });
-  assert.match(warnings.pop(), /"weekly".*cannot delete it yet: it has the schedules weekly\/schedules/);
+  assert.match(warnings.pop(), /"weekly".*triggered by the task "weekly\/schedules\/a".*cannot delete it yet/);
   const renamed = without.task('summary', { formerNames: ['weekly'] }, String);
   await without.sync({ removed: 'prune' });
   await renamed.schedule('a', 2, YEARLY);
