@@ -121,8 +121,7 @@ impl Apply<'_> {
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
         let mut row = schema::idempotency(&self.read(), &dedup_key(namespace, dedup))?.filter(is_taken);
-        // A key from below level 20 has no owner, and holds for all tasks until it expires.
-        if let Some((_, plain)) = dedup.key.rsplit_once(OWNER_END).filter(|_| row.is_none()) {
+        if let Some(plain) = key_without_owner(dedup).filter(|_| row.is_none()) {
             let key = schema::ttl_key(TtlKeyKind::Dedup, namespace, plain);
             row = schema::idempotency(&self.read(), &key)?.filter(is_taken);
         }
@@ -145,6 +144,14 @@ impl Apply<'_> {
         let key = dedup_key(namespace, dedup);
         if dedup.mode == DedupMode::Replace {
             self.mark_replaced(&key, started.run)?;
+        }
+        // The task's earlier holder must not get the key back when this run frees it.
+        if let Some(plain) = key_without_owner(dedup)
+            && let Some(row) = schema::idempotency(&self.read(), &schema::ttl_key(TtlKeyKind::Dedup, namespace, plain))?
+            && let Reply::Run(earlier) = row.reply
+            && earlier.occurrence.task == started.occurrence.task
+        {
+            self.free_key_of(earlier.run, namespace, plain)?;
         }
         self.put_expiring_key(key, &self.dedup_row(started, dedup.ttl, due_at))
     }
@@ -207,6 +214,11 @@ impl Apply<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the key as it was below level 20. Such a key holds for all tasks until it expires.
+fn key_without_owner(dedup: &Dedup) -> Option<&str> {
+    dedup.key.rsplit_once(OWNER_END).map(|(_, plain)| plain)
 }
 
 fn dedup_key(namespace: &str, dedup: &Dedup) -> Vec<u8> {

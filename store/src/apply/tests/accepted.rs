@@ -76,6 +76,23 @@ fn a_dedup_key_from_before_the_upgrade_lasts_its_time() {
 }
 
 #[test]
+fn a_retry_takes_over_a_dedup_key_from_before_the_upgrade() {
+    let mut m = Machine::at_level(Level::V19).with_node();
+    m.create("a", task_with(json!({"dedup": {"key": "k", "ttl": "10m"}})), None);
+    let first = m.trigger("a");
+    let lease = claim_all(&mut m)[0];
+    give_up(&mut m, lease);
+    m.run(Command::RaiseLevel { to: Level::V20 });
+    let retry = RetryRun { namespace: "default".into(), run: first, payload: None, idempotency: None };
+    m.run(Command::RetryRun(Box::new(retry)));
+    let lease = claim_all(&mut m)[0];
+    give_up(&mut m, lease);
+    let job = m.trigger("a");
+    assert_eq!(ids(&claim_all(&mut m)), [job], "the retry has freed the key");
+    assert_intact(&m);
+}
+
+#[test]
 fn a_failure_frees_its_dedup_key() {
     let mut m = Machine::new();
     m.create("a", task_with(json!({"dedup": {"key": "k", "ttl": "10m"}})), None);
