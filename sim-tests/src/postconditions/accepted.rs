@@ -115,6 +115,8 @@ fn check_retry(step: &Step, run: &Run) {
         _ => false,
     };
     let retried = run.retry_of.and_then(|id| step.old_rows().ended_run(id));
+    // A retry follows the newest run of its chain, which is no fan-out if the task has been edited.
+    let retried = retried.filter(|retried| retried.details.retried_as.is_none());
     if is_plain && retried.is_some_and(|retried| retried.shards().is_some() && retried.state != RunState::Succeeded) {
         let keeps_made = run.details.parts.as_ref().is_some_and(|records| records.keeps_made);
         step.require_of_run(run, [("the retry of a fan-out keeps the parts that have succeeded", keeps_made)]);
