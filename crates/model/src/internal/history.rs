@@ -111,9 +111,22 @@ pub struct StatusChange {
     pub author: Option<Author>,
 }
 
+impl StatusChange {
+    pub fn reason(&self) -> Option<&str> {
+        self.author.as_ref()?.reason.as_deref()
+    }
+}
+
 /// A task's latest pauses, oldest first, each with its resume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Pauses(pub Vec<(StatusChange, Option<StatusChange>)>);
+
+impl Pauses {
+    /// Returns the pauses that have not ended, newest first.
+    pub fn open(&self) -> impl Iterator<Item = &StatusChange> {
+        self.0.iter().rev().take_while(|(_, resume)| resume.is_none()).map(|(pause, _)| pause)
+    }
+}
 
 impl Versioned for Pauses {
     const NAME: &'static str = "pauses";

@@ -240,6 +240,8 @@ rules! {
         LargerValues,
         /// The data of finished runs can be erased.
         Erasure,
+        /// The pause of a paused task is recorded if it has another reason.
+        PausesAddUp,
     }
 }
 

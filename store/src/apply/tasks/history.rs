@@ -76,11 +76,28 @@ impl Apply<'_> {
         Ok(())
     }
 
+    /// Records the pause of a paused task, if it has a new reason. Whoever ends their own pause can then see the others.
+    pub fn record_further_pause(&mut self, task: &mut TaskState, author: Option<&Author>) -> StoreResult<()> {
+        if !task.history.has_pauses || !self.level().has(Rule::PausesAddUp) {
+            return Ok(());
+        }
+        let reason = author.and_then(|author| author.reason.as_deref());
+        if schema::pauses(&self.read(), task.id)?.open().all(|pause| pause.reason() != reason) {
+            self.record_pause(task, author)?;
+        }
+        Ok(())
+    }
+
+    /// Ends all open pauses.
     pub fn record_resume(&mut self, task: &TaskState, author: Option<&Author>) -> StoreResult<()> {
         if task.history.has_pauses {
             let mut pauses = schema::pauses(&self.read(), task.id)?;
-            if let Some((_, resume @ None)) = pauses.0.last_mut() {
+            let most = if self.level().has(Rule::PausesAddUp) { usize::MAX } else { 1 };
+            let open = pauses.open().take(most).count();
+            for (_, resume) in pauses.0.iter_mut().rev().take(open) {
                 *resume = Some(StatusChange { at: self.time, author: author.cloned() });
+            }
+            if open > 0 {
                 schema::put_pauses(self.overlay, task.id, &pauses);
             }
         }

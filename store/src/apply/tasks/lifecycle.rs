@@ -15,7 +15,10 @@ impl Apply<'_> {
         let mut task = self.existing_task(&pause.task)?;
         check_version(&task, pause.if_version)?;
         match task.status {
-            TaskStatus::Paused => return Ok(self.task_reply(&task, TaskChange::Unchanged, 0)),
+            TaskStatus::Paused => {
+                self.record_further_pause(&mut task, pause.author.as_deref())?;
+                return Ok(self.task_reply(&task, TaskChange::Unchanged, 0));
+            }
             TaskStatus::Finished => return reject_finished(&task),
             TaskStatus::Active | TaskStatus::Deleted => {}
         }

@@ -83,8 +83,22 @@ fn failures_count_until_a_success_and_an_automatic_pause_names_its_cause() {
     m.resume("a");
     assert_eq!(m.task(id).history.results.failures, 2, "a resume is no success");
     let [(pause, Some(resume))] = &m.view().pauses(id).unwrap().0[..] else { panic!("expected one ended pause") };
-    let reason = pause.author.as_ref().and_then(|author| author.reason.as_deref());
-    assert_eq!((reason, resume.at), (Some("2 runs in a row have failed"), at(9)));
+    assert_eq!((pause.reason(), resume.at), (Some("2 runs in a row have failed"), at(9)));
+}
+
+#[test]
+fn a_paused_task_records_each_reason_once_and_a_resume_ends_them_all() {
+    let mut m = Machine::new();
+    let id = m.create("a", manual_task(), None);
+    for reason in [Some("a deploy"), None, Some("a deploy"), None] {
+        let author = Author { name: "ops".into(), from: None, reason: reason.map(str::to_owned) };
+        m.run(Command::PauseTask(PauseTask { task: named("a"), if_version: None, author: Some(Box::new(author)) }));
+    }
+    let pauses = m.view().pauses(id).unwrap();
+    assert_eq!(Vec::from_iter(pauses.open().map(StatusChange::reason)), [None, Some("a deploy")]);
+    m.resume("a");
+    let pauses = m.view().pauses(id).unwrap();
+    assert_eq!(Vec::from_iter(pauses.0.iter().map(|(_, resume)| resume.is_some())), [true, true]);
 }
 
 #[test]
