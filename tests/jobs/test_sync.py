@@ -186,6 +186,15 @@ class RemovedTasks(SyncCase):
         self.checked_sync(old)
         self.assertEqual(self.tasks("state"), {"a": "active", "b": "paused", "c": "paused", **active})
 
+    def test_a_rollback_keeps_a_persons_pause_of_a_task_that_a_sync_has_paused(self):
+        old = {"a": YEARLY, "kept": {}}
+        self.sync(old)
+        self.sync({"kept": {}}, removed="pause")
+        self.call("POST", "tasks/a/pause")
+        for code in (old, {"kept": {}}, old):
+            self.checked_sync(code, removed="pause")
+            self.assertEqual(self.tasks("state")["a"], "paused")
+
     def test_a_prune_spares_the_tasks_of_an_unnamed_app_and_of_a_set(self):
         self.sync({"idle": YEARLY, "applied": {"labels": {"campanile/set": "git"}}})
         self.sync({"unnamed": {}}, app=None)
@@ -352,6 +361,51 @@ class Renames(SyncCase):
             wait_for("the occurrence", lambda held=held: datetime.now(UTC) > datetime.fromisoformat(held))
             self.sync(code)
             self.assertIn(held, [run["scheduled_at"] for run in self.runs(name)])
+
+    def test_a_name_that_resumes_does_not_repeat_an_occurrence_that_its_jitter_holds_back(self):
+        fields = {"schedules": [{"cron": "* * * * * *"}], "jitter": "1h", "catch_up": {"policy": "fire_all"}}
+        self.sync({"a": fields, "x": fields})
+        self.sync({"a": fields}, removed="pause")
+        held = datetime.fromisoformat(self.tasks("next")["x"]["scheduled_at"])
+        wait_for("the occurrence", lambda: datetime.now(UTC) > held)
+        self.assertIn("resumes it", self.sync({"x": {**fields, "former_names": ["a"]}})[1])
+        last = max(datetime.fromisoformat(run["scheduled_at"]) for run in self.runs("a"))
+        self.assertGreater(datetime.fromisoformat(self.tasks("next")["x"]["scheduled_at"]), last)
+        self.assertEqual((self.tasks("state")["x"], self.tasks("jitter")["x"]), ("active", "1h"))
+
+    def test_one_name_starts_at_the_instant_at_which_the_other_stops(self):
+        def written_at(name):
+            return max(version["at"] for version in self.get(f"tasks/{name}/versions")["items"])
+
+        old = {"a": YEARLY}
+        new = {"x": {**YEARLY, "former_names": ["a"]}}
+        self.sync(old)
+        self.sync(new)
+        self.assertEqual(written_at("x"), written_at("a"))
+        self.sync(old)
+        rolled_back_at = written_at("a")
+        self.sync(new)
+        [pause] = self.get("tasks/x/pauses")["items"]
+        self.assertEqual((pause["paused_at"], pause["resumed_at"]), (rolled_back_at, written_at("a")))
+
+    def test_a_key_with_the_tasks_name_keeps_its_order_through_renames(self):
+        fields = {"concurrency": {"key": "{{task}}-{{ payload.customer }}", "limit": 1, "ordered": True}}
+        steps = [("a", []), ("x", ["a"]), ("y", ["a", "x"]), ("y", [])]
+        runs = []
+        for name, former_names in steps:
+            self.checked_sync({name: {**fields, "former_names": former_names}})
+            runs.append(self.node.trigger(self.path, name, {"customer": 7}))
+        for run in runs:
+            held = self.start_runs()
+            self.assertEqual(([claimed["run"] for claimed in held], self.claim()), ([run], []))
+            self.finish(held, SUCCEED)
+
+    def test_a_time_that_the_name_decides_stays_through_a_rename(self):
+        fields = {"schedules": [{"cron": "~ ~ 1 1 *"}], "jitter": "1h"}
+        self.sync({"a": fields})
+        before = self.tasks("next")["a"]
+        self.sync({"x": {**fields, "former_names": ["a"]}})
+        self.assertEqual(self.tasks("next")["x"], before)
 
     def test_a_task_is_not_created_beside_a_former_name_that_a_person_wrote_and_that_fires(self):
         self.put("a", **YEARLY)

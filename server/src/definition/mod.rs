@@ -87,6 +87,16 @@ impl Definition {
         check_labels("labels", &self.spec.labels)
     }
 
+    /// Makes a renamed task share its limits with the runs of its first name, and keep that name's spread.
+    pub(crate) fn keep_first_name(&mut self, name: &str) -> Result<(), Rejection> {
+        let concurrency = self.spec.concurrency.as_mut().map(|policy| &mut policy.key);
+        let rate = self.spec.rate_limit.as_mut().map(|policy| &mut policy.key);
+        for key in concurrency.into_iter().chain(rate) {
+            *key = campanile_model::templates::with_task_name(key, name);
+        }
+        self.add_label(campanile_model::FIRST_NAME_LABEL, name)
+    }
+
     pub(crate) fn is_in_set(&self) -> bool {
         self.spec.labels.contains_key(campanile_model::SET_LABEL)
     }

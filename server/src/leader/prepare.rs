@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use campanile_model::api::RetryAsked;
 use campanile_model::{
-    Claim, Code, Command, Complete, CompleteItem, Completion, FireItem, HttpTarget, Idempotency, Json, Level, Millis,
-    PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Run, RunContext, RunSource, Schedule, StartRun,
-    Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
+    Claim, Code, Command, Complete, CompleteItem, Completion, FIRST_NAME_LABEL, FireItem, HttpTarget, Idempotency,
+    Json, Level, Millis, PreparedPut, PutMode, PutTask, Rejection, Restored, RetryRun, Run, RunContext, RunSource,
+    Schedule, StartRun, Target, TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits, templates,
 };
 use campanile_raft::{Prepare, Prepared};
 use campanile_seam::{knob, planted};
@@ -109,7 +109,11 @@ impl Preparer {
         redact::restore(&mut put.spec, None)?;
         // Seal again under the active key: the receiving node may not know that key yet.
         self.vault.renew(&mut put.spec, level);
-        let spread = if put.task.name.is_empty() { self.random() } else { spread_of(&put.task) };
+        let spread = match put.spec.labels.get(FIRST_NAME_LABEL) {
+            _ if put.task.name.is_empty() => self.random(),
+            Some(first) => spread_of(&TaskName { namespace: put.task.namespace.clone(), name: first.clone() }),
+            None => spread_of(&put.task),
+        };
         let anchors = Anchors::new(time, spread);
         let is_finished = put.begins == TaskStatus::Finished;
         let plan = self.plan_of(proposal.view, put, anchors, !is_finished)?;

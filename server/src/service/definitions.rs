@@ -85,11 +85,16 @@ impl Service {
     /// Creates a task or gives it a new version, as the request's mode allows.
     pub async fn put_task(&self, by: &Principal, request: PutRequest) -> ServiceResult<TaskWritten> {
         self.authorize(&op::PUT_TASK, by, Some(&request.task.namespace)).await?;
-        self.put_authorized(by, request).await
+        self.put_after(by, Vec::new(), request).await
     }
 
-    /// Like [`Self::put_task`], within an operation that has been authorized.
-    pub(super) async fn put_authorized(&self, by: &Principal, mut request: PutRequest) -> ServiceResult<TaskWritten> {
+    /// Like [`Self::put_task`], within an operation that has been authorized. See [`Self::write_after`] for `earlier`.
+    pub(super) async fn put_after(
+        &self,
+        by: &Principal,
+        earlier: Vec<Command>,
+        mut request: PutRequest,
+    ) -> ServiceResult<TaskWritten> {
         self.check_task_name(&request).await?;
         if needs_stored_version(by, &request.task.namespace, &request.definition) {
             self.barrier(Consistency::Linearizable).await?;
@@ -102,7 +107,7 @@ impl Service {
         let task = command.task.clone();
         let spec = command.spec.clone();
         self.check_schedule(&task.namespace, &spec).await?;
-        let reply = expect_task(self.write(by, Command::PutTask(Box::new(command))).await?)?;
+        let reply = expect_task(self.write_after(by, earlier, Command::PutTask(Box::new(command))).await?)?;
 
         let past = past.warnings(&reply);
         let unmatched = self.selector_warnings(&task.namespace, &[&spec]).await;

@@ -64,7 +64,7 @@ impl Service {
             let put = Put::new(request, self.clock.now());
             self.dry_run(by, &task.namespace, vec![Ok(put)], &BTreeSet::new()).await?.remove(0)?
         } else {
-            self.put_authorized(by, request).await?
+            self.put_after(by, Vec::new(), request).await?
         };
         written.warnings.extend(hidden_changes);
         Ok(written)

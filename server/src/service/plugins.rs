@@ -191,7 +191,7 @@ impl Service {
             let definition = Definition::stored(hook_task(plugin, hooks));
             let mode = PutMode::Upsert;
             let request = PutRequest { task, definition, mode, idempotency: None, trace: None, rollback_of: None };
-            self.put_authorized(by, request).await?;
+            self.put_after(by, Vec::new(), request).await?;
         }
         Err(ServiceError::new(Code::Conflict, "other requests keep replacing the plug-in"))
     }

@@ -22,11 +22,25 @@ const EARLY_MAX: Millis = Millis::from_mins(1);
 impl Service {
     /// Commits one command and returns its reply. A rejection becomes an error.
     pub(super) async fn write(&self, by: &Principal, command: Command) -> ServiceResult<Reply> {
-        match self.write_all(by, vec![command]).await?.pop() {
-            Some(Reply::Rejected(rejection)) => Err(rejection.into()),
-            Some(reply) => Ok(reply),
-            None => Err(ServiceError::new(Code::Internal, "the log returned no reply")),
+        self.write_after(by, Vec::new(), command).await
+    }
+
+    /// Like [`Self::write`], in one entry after other commands. Each takes effect even if another is rejected.
+    pub(super) async fn write_after(
+        &self,
+        by: &Principal,
+        mut earlier: Vec<Command>,
+        command: Command,
+    ) -> ServiceResult<Reply> {
+        earlier.push(command);
+        let mut last = None;
+        for reply in self.write_all(by, earlier).await? {
+            if let Reply::Rejected(rejection) = reply {
+                return Err(rejection.into());
+            }
+            last = Some(reply);
         }
+        last.ok_or_else(|| ServiceError::new(Code::Internal, "the log returned no reply"))
     }
 
     /// Commits the write of a hook, a broker, a source, an alert rule or a plug-in with this name.
@@ -149,7 +163,7 @@ fn set_author(command: &mut Command, by: &Principal) {
         Command::ResumeTask(resume) | Command::ResumeSkipping(resume) => &mut resume.author,
         _ => return,
     };
-    *author = Some(Box::new(by.author()));
+    author.get_or_insert_with(|| Box::new(by.author()));
 }
 
 /// Rejects a command that has a token in place of a name.

@@ -17,6 +17,8 @@ pub const CRONTAB_LABEL: &str = "crontab";
 pub const CALLBACK_LABEL: &str = "campanile/callback-of";
 /// The label that names the app of a task.
 pub const APP_NAME_LABEL: &str = "campanile/app-name";
+/// The label of a task that an app has renamed. Its value takes the place of the task's name in its limits and its spread.
+pub const FIRST_NAME_LABEL: &str = "campanile/app-first-name";
 /// The label of a schedule that an SDK has stored for a task.
 pub const SCHEDULE_LABEL: &str = "campanile/schedule-of";
 /// The label that names the app that has stored such a schedule.

@@ -32,6 +32,20 @@ pub fn names_namespace(template: &str) -> bool {
     paths(template).any(|path| path == "namespace")
 }
 
+/// Returns a template with a name in place of `{{ task }}`.
+#[doc(hidden)]
+pub fn with_task_name(template: &str, name: &str) -> String {
+    let mut parts = template.split("{{");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once("}}") {
+            Some((path, rest)) if path.trim() == "task" => text.extend([name, rest]),
+            _ => text.extend(["{{", part]),
+        }
+    }
+    text
+}
+
 /// Renders the keys that contain placeholders. `payload` is the run's own payload, if it has one. The result is the
 /// same at every supported level.
 pub fn keys(spec: &TaskSpec, task: &TaskName, payload: Option<&Json>, _level: Level) -> Result<RunContext, Rejection> {

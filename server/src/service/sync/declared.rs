@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use campanile_model::api::{Change, RunSelection, TaskWritten, Warning};
-use campanile_model::{APP_LABEL, APP_NAME_LABEL, Code, PutMode, ResumeTask, TaskSpec, TaskStatus};
+use campanile_model::{APP_LABEL, APP_NAME_LABEL, Code, Command, PutMode, ResumeTask, TaskSpec};
 
 use super::{Declared, Stored, Syncer, about_task, may_repeat, warning_about};
 use crate::definition::Definition;
 use crate::service::definitions::Put;
 use crate::service::{PutRequest, RunAction, ServiceResult};
+
+pub(super) const RESUMED: &str = "task_resumed";
 
 #[derive(Default)]
 pub(super) struct Outcome {
@@ -41,10 +43,14 @@ impl Syncer<'_> {
         let Some(others) = self.other_names(task, current.as_ref(), newer_names, &mut warnings).await? else {
             return Ok(Outcome { change: None, warnings });
         };
+        let mut task = task.clone();
+        if let Some(name) = others.first_name(current.as_ref()).filter(|name| *name != task.name) {
+            task.definition.keep_first_name(name)?;
+        }
         let change = if others.is_empty() {
-            self.write(&task.name, task.definition.clone(), current.as_ref(), &mut warnings).await?
+            self.write(&task.name, task.definition, current.as_ref(), Vec::new(), &mut warnings).await?
         } else {
-            self.take_over(task, current, others, &mut warnings).await?
+            self.take_over(&task, current, others, &mut warnings).await?
         };
         Ok(Outcome { change: Some(change), warnings })
     }
@@ -67,32 +73,45 @@ impl Syncer<'_> {
         Ok(self.service.dry_run(self.by, self.namespace, vec![Ok(put)], &self.names).await?.remove(0)?)
     }
 
+    /// Writes a task, and ends a sync's pause of it. `stops` take effect at the instant at which it starts to fire.
     pub(super) async fn write(
         &self,
         name: &str,
         definition: Definition,
         current: Option<&Stored>,
+        mut stops: Vec<Command>,
         warnings: &mut Vec<Warning>,
     ) -> ServiceResult<Change> {
         warnings.extend(current.and_then(|current| queue_warning(current, definition.spec())));
         let request = self.put_request(name, definition, current);
+        let paused = current.filter(|current| current.is_paused_by_sync);
         let written = if self.request.dry_run {
             self.dry_run(request).await?
         } else {
-            self.service.put_authorized(self.by, request).await?
+            let earlier = if paused.is_some() { Vec::new() } else { std::mem::take(&mut stops) };
+            self.service.put_after(self.by, earlier, request).await?
         };
         // The resume comes second, so that the task fires only as the code has it now.
-        if let Some(paused) = current.filter(|current| current.is_paused_by_sync)
-            && written.state == TaskStatus::Paused
-        {
+        if let Some(paused) = paused {
             if !self.request.dry_run {
                 let resume = ResumeTask { task: paused.by_id(), if_version: Some(written.version), author: None };
-                self.service.resume_task(self.by, resume, false).await?;
+                self.service.write_after(self.by, stops, Command::ResumeTask(resume)).await?;
             }
             let message = format!("the task {name:?} is in the code again, and sync resumes it");
-            warnings.push(Warning::new("task_resumed", message));
+            warnings.push(Warning::new(RESUMED, message));
         }
-        for mut warning in written.warnings {
+        self.follow_up(name, written.warnings, warnings).await?;
+        Ok(written.change)
+    }
+
+    /// Acts on the warnings of a task's write, or passes them on.
+    pub(super) async fn follow_up(
+        &self,
+        name: &str,
+        of_write: Vec<Warning>,
+        warnings: &mut Vec<Warning>,
+    ) -> ServiceResult<()> {
+        for mut warning in of_write {
             match warning.code.as_str() {
                 // Every deploy with live runs gets this one.
                 "runs_keep_old_version" => continue,
@@ -105,7 +124,7 @@ impl Syncer<'_> {
             }
             warnings.push(warning_about(name, warning));
         }
-        Ok(written.change)
+        Ok(())
     }
 
     /// Moves a task's live runs to its queue, and warns of those that stay.
@@ -134,7 +153,7 @@ impl Syncer<'_> {
 }
 
 /// Warns if an unnamed app's task changes its queue, because two apps may have a task of this name.
-fn queue_warning(current: &Stored, spec: &TaskSpec) -> Option<Warning> {
+pub(super) fn queue_warning(current: &Stored, spec: &TaskSpec) -> Option<Warning> {
     let is_of_unnamed_app = current.label(APP_LABEL).is_some() && current.label(APP_NAME_LABEL).is_none();
     let old = current.spec.target.queue()?;
     let new = spec.target.queue()?;

@@ -11,10 +11,10 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use campanile_model::api::{AppTask, PauseView, Removed, SyncRequest, Synced, SyncedTask, Warning};
+use campanile_model::api::{AppTask, Removed, SyncRequest, Synced, SyncedTask, Warning};
 use campanile_model::{
-    APP_LABEL, APP_NAME_LABEL, Code, Level, PauseTask, Rejection, Right, SET_LABEL, TaskId, TaskName, TaskSpec,
-    TaskState, TaskStatus, Timestamp, limits,
+    APP_LABEL, APP_NAME_LABEL, Code, Command, Level, PauseTask, Rejection, Right, SET_LABEL, StatusChange, TaskId,
+    TaskName, TaskSpec, TaskState, TaskStatus, Timestamp, limits,
 };
 use campanile_store::{TaskQuery, View};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -73,6 +73,7 @@ impl Service {
 }
 
 /// A task in the app's code.
+#[derive(Clone)]
 struct Declared {
     name: String,
     former_names: Vec<String>,
@@ -99,9 +100,10 @@ impl Stored {
         let found = view.find_task(name)?;
         let Some(state) = found.filter(|task| task.status != TaskStatus::Deleted) else { return Ok(None) };
         let Some(spec) = view.spec(state.id, state.version)? else { return Ok(None) };
-        let latest_pause = view.pauses(state.id)?.0.pop().map(|(pause, resume)| PauseView::new(pause, resume));
-        let has_own_reason = latest_pause.is_some_and(|pause| pause.reason.as_deref() == Some(PAUSE_REASON));
-        Ok(Some(Self { is_paused_by_sync: state.status == TaskStatus::Paused && has_own_reason, state, spec }))
+        let pauses = view.pauses(state.id)?;
+        let reasons: BTreeSet<_> = pauses.open().map(StatusChange::reason).collect();
+        let is_paused_by_sync = state.status == TaskStatus::Paused && reasons == [Some(PAUSE_REASON)].into();
+        Ok(Some(Self { state, spec, is_paused_by_sync }))
     }
 
     fn is_paused_by_person(&self) -> bool {
@@ -170,13 +172,20 @@ impl Syncer<'_> {
             return Ok(());
         }
         if !self.request.dry_run {
-            let request_id = self.by.actor().request.clone();
-            let by = self.by.with_request_info(Some(reason.to_owned()), request_id, Some(self.by.author().name));
-            let pause = PauseTask { task: task.by_id(), if_version: Some(task.state.version), author: None };
-            task.state.version = self.service.pause_task(&by, pause).await?.version;
+            self.service.write(&self.caller_with(reason), self.pause_command(task, reason)).await?;
         }
         task.state.status = TaskStatus::Paused;
         Ok(())
+    }
+
+    fn pause_command(&self, task: &Stored, reason: &str) -> Command {
+        let author = Some(Box::new(self.caller_with(reason).author()));
+        Command::PauseTask(PauseTask { task: task.by_id(), if_version: Some(task.state.version), author })
+    }
+
+    fn caller_with(&self, reason: &str) -> Principal {
+        let request_id = self.by.actor().request.clone();
+        self.by.with_request_info(Some(reason.to_owned()), request_id, Some(self.by.author().name))
     }
 
     /// Reads all of the namespace's tasks that match, as they are after this sync's writes so far.
@@ -246,11 +255,14 @@ fn take_callees(tasks: &mut Vec<Declared>) -> Vec<Declared> {
 /// Returns whether to read a task again and repeat what has failed. Counts the attempt.
 fn may_repeat(error: &ServiceError, attempts: &mut u32) -> bool {
     *attempts += 1;
-    let has_lost_race = matches!(
+    has_lost_race(error) && *attempts < ATTEMPTS
+}
+
+fn has_lost_race(error: &ServiceError) -> bool {
+    matches!(
         error.0.code,
         Code::TaskExists | Code::TaskNotFound | Code::TaskFinished | Code::VersionMismatch | Code::Conflict
-    );
-    has_lost_race && *attempts < ATTEMPTS
+    )
 }
 
 fn about_task(name: &str, mut error: ServiceError) -> ServiceError {

@@ -1,6 +1,5 @@
 //! Reports, pauses or deletes the tasks that have left an app's code. It must never delete one that still has work.
 
-use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use campanile_model::api::{Removed, Warning};
@@ -8,7 +7,7 @@ use campanile_model::{APP_LABEL, APP_NAME_LABEL, Code, DeleteTask, TaskId, TaskS
 use campanile_store::{TaskQuery, View};
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{CONCURRENT_TASKS, PAUSE_REASON, Stored, Syncer, about_task, may_repeat, warning_about};
+use super::{CONCURRENT_TASKS, PAUSE_REASON, Stored, Syncer, about_task, has_lost_race, may_repeat, warning_about};
 use crate::service::ServiceResult;
 use crate::service::words::pluralize;
 
@@ -21,7 +20,7 @@ impl Syncer<'_> {
         let rolled_back = self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_pruning = self.request.removed == Removed::Prune;
         let mut removed = Vec::new();
-        let mut idle = BTreeSet::new();
+        let mut prunable = Vec::new();
         for task in self.list(TaskQuery { labels, ..TaskQuery::default() }).await? {
             let is_done = rolled_back.contains(&task.id) && !is_pruning;
             if task.name.is_empty() || self.names.contains(&task.name) || is_done {
@@ -29,20 +28,32 @@ impl Syncer<'_> {
             }
             let stored = Stored::read(&self.service.view(), &self.task_name(&task.name))?;
             let Some(stored) = stored.filter(|stored| self.objection(stored, false).is_none()) else { continue };
-            if is_pruning && stored.label(APP_NAME_LABEL).is_some() && self.find_work(task.id).await?.is_none() {
-                idle.insert(task.id);
+            if is_pruning && stored.label(APP_NAME_LABEL).is_some() {
+                prunable.push(stored);
             }
             removed.push(task);
         }
         if removed.is_empty() {
             return Ok(Vec::new());
         }
-        let users = self.find_users(&removed, idle).await?;
+        let idle = stream::iter(prunable).map(|task| self.pause_to_find_idle(task));
+        let idle: Vec<Option<TaskId>> = idle.buffered(CONCURRENT_TASKS).try_collect().await?;
+        let users = self.find_users(&removed, idle.into_iter().flatten().collect()).await?;
         let results = stream::iter(removed).map(|task| {
             let user = users.get(&task.id).cloned();
             self.handle_removed(task, user)
         });
         results.buffered(CONCURRENT_TASKS).try_concat().await
+    }
+
+    /// Pauses a task, and then returns its id if it has no work. An idle task that could still fire might need its callees.
+    async fn pause_to_find_idle(&self, mut task: Stored) -> ServiceResult<Option<TaskId>> {
+        let id = task.state.id;
+        match self.pause(&mut task, PAUSE_REASON).await {
+            Ok(()) => Ok(self.find_work(id).await?.is_none().then_some(id)),
+            Err(error) if has_lost_race(&error) => Ok(None),
+            Err(error) => Err(about_task(&task.state.name, error)),
+        }
     }
 
     /// `user` describes what still triggers the task.
@@ -72,7 +83,6 @@ impl Syncer<'_> {
                 .report(&task, user, "Make it a former name, or sync with `removed` set to `pause` or `prune`")
                 .await;
         }
-        // A prune pauses too, so that the task cannot fire once its runs are counted.
         self.pause(&mut task, PAUSE_REASON).await?;
         let is_finished = task.state.status == TaskStatus::Finished;
         let left = if is_finished { "Sync leaves it finished" } else { "Sync leaves it paused" };

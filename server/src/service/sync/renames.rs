@@ -6,11 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use campanile_model::api::{Change, Warning};
-use campanile_model::{APP_NAME_LABEL, Code, Millis, Overlap, Schedule, TaskSpec, TaskStatus};
+use campanile_model::{
+    APP_NAME_LABEL, Code, Command, FIRST_NAME_LABEL, Millis, Overlap, Schedule, TaskSpec, TaskStatus,
+};
 
+use super::declared::{RESUMED, queue_warning};
 use super::removed::REMOVED;
 use super::{Declared, PAUSE_REASON, Stored, Syncer};
 use crate::definition::Definition;
+use crate::service::definitions::Put;
 use crate::service::{Consistency, ServiceError, ServiceResult};
 
 /// Names the task that has taken over the schedules of a former one.
@@ -33,6 +37,15 @@ pub(super) struct OtherNames {
 impl OtherNames {
     pub fn is_empty(&self) -> bool {
         self.formers.is_empty() && self.newer_names.is_empty() && !self.is_rollback
+    }
+
+    /// Returns the name that the task had before its renames, if it had any.
+    pub fn first_name<'a>(&'a self, current: Option<&'a Stored>) -> Option<&'a str> {
+        if let Some(current) = current {
+            return current.label(FIRST_NAME_LABEL);
+        }
+        let latest = self.formers.iter().min_by_key(|former| former.label(RENAMED_LABEL).is_some())?;
+        latest.label(FIRST_NAME_LABEL).or(Some(&latest.state.name))
     }
 }
 
@@ -66,7 +79,7 @@ impl Syncer<'_> {
         Ok(Some(others))
     }
 
-    /// Stops the other names, and then writes the task, so that nothing fires twice.
+    /// Stops the other names in the entry that starts the task, so that exactly one of them has each occurrence.
     pub(super) async fn take_over(
         &self,
         task: &Declared,
@@ -89,43 +102,80 @@ impl Syncer<'_> {
         for former in others.formers.iter().filter(|_| current.is_none()) {
             warnings.extend(what_starts_again(task, former));
         }
-        for newer in &mut others.newer {
-            warnings.extend(self.pause_newer_name(task, newer).await?);
+        let mut stops = Vec::new();
+        for newer in others.newer.iter_mut().filter(|newer| newer.state.status == TaskStatus::Active) {
+            self.end_jitter(newer).await?;
+            stops.push(self.pause_command(newer, PAUSE_REASON));
+            warnings.push(self.report_newer_name(task, newer));
         }
+        let mut stopped = Vec::new();
         for former in &mut others.formers {
+            let definition = former_definition(task)?;
+            if !former.fires() {
+                self.write(&former.state.name, definition, Some(former), Vec::new(), warnings).await?;
+                continue;
+            }
+            warnings.extend(queue_warning(former, definition.spec()));
             self.end_jitter(former).await?;
-            self.write(&former.state.name, former_definition(task)?, Some(former), warnings).await?;
+            let request = || self.put_request(&former.state.name, definition.clone(), Some(former));
+            // The task would start even if its former name's write were refused.
+            stopped.push(self.dry_run(request()).await?);
+            stops.push(Command::PutTask(Box::new(Put::new(request(), self.service.clock.now()).command)));
         }
-        let change = self.write(&task.name, definition, current.as_ref(), warnings).await?;
+        let change = self.start(&task.name, definition, current, stops, warnings).await?;
+        for former in stopped {
+            self.follow_up(&former.name, former.warnings, warnings).await?;
+        }
         if !self.request.dry_run {
             self.check_handover(task, &others, hold.is_some()).await?;
         }
         Ok(change)
     }
 
-    async fn pause_newer_name(&self, task: &Declared, newer: &mut Stored) -> ServiceResult<Option<Warning>> {
-        if newer.state.status != TaskStatus::Active {
-            return Ok(None);
-        }
-        self.end_jitter(newer).await?;
-        self.pause(newer, PAUSE_REASON).await?;
+    /// Writes the name that takes over. It resumes without its jitter, which would carry an occurrence that another name has
+    /// run past the pause.
+    async fn start(
+        &self,
+        name: &str,
+        definition: Definition,
+        current: Option<Stored>,
+        stops: Vec<Command>,
+        warnings: &mut Vec<Warning>,
+    ) -> ServiceResult<Change> {
+        let resumes = !stops.is_empty() && current.as_ref().is_some_and(|current| current.is_paused_by_sync);
+        let Some(punctual) = self.without_jitter(definition.spec()).filter(|_| resumes) else {
+            return self.write(name, definition, current.as_ref(), stops, warnings).await;
+        };
+        let mut of_resume = Vec::new();
+        self.write(name, punctual, current.as_ref(), stops, &mut of_resume).await?;
+        warnings.extend(of_resume.into_iter().filter(|warning| warning.code == RESUMED));
+        let resumed = self.find(name).await?;
+        self.write(name, definition, resumed.as_ref(), Vec::new(), warnings).await
+    }
+
+    /// Returns the definition without its jitter, if a handover has to write that.
+    fn without_jitter(&self, spec: &TaskSpec) -> Option<Definition> {
+        let is_needed = spec.jitter > Millis(0) && !is_limited(spec) && !self.request.dry_run;
+        is_needed.then(|| Definition::stored(TaskSpec { jitter: Millis(0), ..spec.clone() }))
+    }
+
+    fn report_newer_name(&self, task: &Declared, newer: &Stored) -> Warning {
         self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner).insert(newer.state.id);
         let message = format!(
             "the task {:?}, formerly {:?}, is no longer in the code, and sync pauses it",
             newer.state.name, task.name
         );
-        Ok(Some(Warning::new(REMOVED, message)))
+        Warning::new(REMOVED, message)
     }
 
-    /// Makes an occurrence due that only jitter holds back, so that it fires before its task stops. The name that takes
-    /// over begins with the next one.
+    /// Takes the jitter from a task that is about to stop, so that it holds back no occurrence. The name that takes over
+    /// begins with the next one.
     async fn end_jitter(&self, task: &mut Stored) -> ServiceResult<()> {
-        let now = self.service.clock.now();
-        let is_held_back = task.state.next.is_some_and(|next| next.scheduled_at <= now && now < next.due_at);
-        if is_held_back && task.fires() && !is_limited(&task.spec) && !self.request.dry_run {
-            let definition = Definition::stored(TaskSpec { jitter: Millis(0), ..task.spec.clone() });
+        if task.fires()
+            && let Some(definition) = self.without_jitter(&task.spec)
+        {
             let request = self.put_request(&task.state.name, definition, Some(task));
-            task.state.version = self.service.put_authorized(self.by, request).await?.version;
+            task.state.version = self.service.put_after(self.by, Vec::new(), request).await?.version;
         }
         Ok(())
     }
@@ -194,7 +244,6 @@ fn what_starts_again(task: &Declared, former: &Stored) -> Vec<Warning> {
     let effects = [
         (has_interval, "starts its interval again"),
         (spec.overlap != Overlap::Allow, "may run beside the runs of its former name, despite its overlap"),
-        (spec.concurrency.is_some(), "may run beside or before the runs of its former name, if its key has the name"),
     ];
     let warn = |(_, effect)| {
         Warning::new("task_renamed", format!("the task {:?}, formerly {:?}, {effect}", task.name, former.state.name))

@@ -41,8 +41,7 @@ impl Syncer<'_> {
                 return Ok(users);
             }
             for caller in staying {
-                let used = caller.calls.iter().filter_map(|name| ids.get(name));
-                for &id in used.filter(|id| caller.task != Some(**id)) {
+                for &id in caller.calls.iter().filter_map(|name| ids.get(name)) {
                     idle.remove(&id);
                     users.entry(id).or_insert_with(|| caller.description.clone());
                 }
