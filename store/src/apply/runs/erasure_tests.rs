@@ -160,3 +160,25 @@ fn a_retry_does_not_continue_an_erased_child_workflow() {
     assert_eq!(m.get_run(retry.run).state, RunState::Failed);
     assert_eq!(m.claim(claim_of("w", None, 1)).len(), 0);
 }
+
+#[test]
+fn the_settlement_of_a_step_gives_its_erased_run_no_output() {
+    let mut m = Machine::new();
+    m.create("a", queue_task(), None);
+    m.create("order", task_with(json!({"target": {"workflow": {"steps": {"charge": {"task": "a"}}}}})), None);
+    let order = m.trigger("order");
+    let lease = claim(&mut m);
+    let failure = Completion::Failed { error: "no".into(), retry: RetryAsked::Never, prepared: Some(Outcome::Failed) };
+    m.complete("w", lease, failure);
+    erase(&mut m, "default", &[lease.0]);
+    assert!(m.get_run(lease.0).is_erased());
+
+    let mut request = api::SettleRequest::new(true);
+    request.step = Some("charge".into());
+    request.output = address();
+    let action = WorkflowAction::Settle(request);
+    let settle = Command::Workflow(Box::new(WorkflowCommand { namespace: "default".into(), run: order, action }));
+    assert_eq!(m.run(settle), Reply::Done);
+    assert_eq!(m.get_run(lease.0).work_state(), WorkState::Made);
+    assert_eq!(rows_with_address(&m), 1, "only the workflow's step has the output");
+}

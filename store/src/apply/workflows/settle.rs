@@ -68,7 +68,7 @@ impl Apply<'_> {
         self.list_unsettled(&run, namespace, false);
         run.details.work_state = Some(state_of(request));
         schema::put_finished_run(self.overlay, &run);
-        if let Some(output) = request.output.as_ref().filter(|_| run.may_have_output()) {
+        if let Some(output) = request.output.as_ref().filter(|_| run.may_have_output() && !run.is_erased()) {
             schema::put_run_blob(self.overlay, run.id, RunBlob::Output, output);
         }
         if request.made {
