@@ -46,7 +46,7 @@ impl Syncer<'_> {
         results.buffered(CONCURRENT_TASKS).try_concat().await
     }
 
-    /// Pauses a task, and then returns its id if it has no work. An idle task that could still fire might need its callees.
+    /// Pauses a task, and returns its id if it has no work. The pause comes first, so that no run starts after the check.
     async fn pause_to_find_idle(&self, mut task: Stored) -> ServiceResult<Option<TaskId>> {
         let id = task.state.id;
         match self.pause(&mut task, PAUSE_REASON).await {

@@ -132,8 +132,8 @@ impl Syncer<'_> {
         Ok(change)
     }
 
-    /// Writes the name that takes over. It resumes without its jitter, which would carry an occurrence that another name has
-    /// run past the pause.
+    /// Writes the name that takes over. A paused task resumes without jitter first. With jitter, it would repeat an
+    /// occurrence that another name has already run.
     async fn start(
         &self,
         name: &str,

@@ -76,7 +76,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Records the pause of a paused task, if it has a new reason. Whoever ends their own pause can then see the others.
+    /// Records the pause of a paused task, if it has a new reason. A sync resumes a task only if no other pause is open.
     pub fn record_further_pause(&mut self, task: &mut TaskState, author: Option<&Author>) -> StoreResult<()> {
         if !task.history.has_pauses || !self.level().has(Rule::PausesAddUp) {
             return Ok(());
