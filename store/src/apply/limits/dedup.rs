@@ -102,7 +102,8 @@ impl Apply<'_> {
         if dedup.mode == DedupMode::Replace && self.level().has(Rule::DedupPerTask) {
             return Ok(None);
         }
-        if dedup.mode == DedupMode::Extend {
+        // A key from below level 20 is not renewed: its holder would not free the new row.
+        if dedup.mode == DedupMode::Extend && schema::idempotency(&self.read(), &key)?.as_ref() == Some(&row) {
             self.put_expiring_key(key, &self.dedup_row(&holder, dedup.ttl, due_at))?;
         }
         sometimes!(Deduplicated);
@@ -121,7 +122,7 @@ impl Apply<'_> {
             row.expires_at > self.time && row.expires_at.saturating_sub(lateness) > due_at
         };
         let mut row = schema::idempotency(&self.read(), &dedup_key(namespace, dedup))?.filter(is_taken);
-        if let Some(plain) = key_without_owner(dedup).filter(|_| row.is_none()) {
+        if let Some(plain) = key_without_owner(&dedup.key).filter(|_| row.is_none()) {
             let key = schema::ttl_key(TtlKeyKind::Dedup, namespace, plain);
             row = schema::idempotency(&self.read(), &key)?.filter(is_taken);
         }
@@ -146,7 +147,7 @@ impl Apply<'_> {
             self.mark_replaced(&key, started.run)?;
         }
         // The task's earlier holder must not get the key back when this run frees it.
-        if let Some(plain) = key_without_owner(dedup)
+        if let Some(plain) = key_without_owner(&dedup.key)
             && let Some(row) = schema::idempotency(&self.read(), &schema::ttl_key(TtlKeyKind::Dedup, namespace, plain))?
             && let Reply::Run(earlier) = row.reply
             && earlier.occurrence.task == started.occurrence.task
@@ -173,6 +174,9 @@ impl Apply<'_> {
 
     /// Like [`Self::free_dedup_key`], for a run that may have been removed.
     pub fn free_key_of(&mut self, run: RunId, namespace: &str, key: &str) -> StoreResult<()> {
+        if let Some(plain) = key_without_owner(key) {
+            self.free_key_of(run, namespace, plain)?;
+        }
         let key = schema::ttl_key(TtlKeyKind::Dedup, namespace, key);
         let is_own = |row: &IdempotencyRow| matches!(&row.reply, Reply::Run(holder) if holder.run == run);
         match schema::idempotency(&self.read(), &key)?.filter(|row| is_own(row) && row.expires_at > self.time) {
@@ -217,8 +221,8 @@ impl Apply<'_> {
 }
 
 /// Returns the key as it was below level 20. Such a key holds for all tasks until it expires.
-fn key_without_owner(dedup: &Dedup) -> Option<&str> {
-    dedup.key.rsplit_once(OWNER_END).map(|(_, plain)| plain)
+fn key_without_owner(key: &str) -> Option<&str> {
+    key.rsplit_once(OWNER_END).map(|(_, plain)| plain)
 }
 
 fn dedup_key(namespace: &str, dedup: &Dedup) -> Vec<u8> {

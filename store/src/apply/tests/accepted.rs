@@ -93,6 +93,20 @@ fn a_retry_takes_over_a_dedup_key_from_before_the_upgrade() {
 }
 
 #[test]
+fn a_failure_frees_an_extended_dedup_key_from_before_the_upgrade() {
+    let mut m = Machine::at_level(Level::V19).with_node();
+    m.create("a", task_with(json!({"dedup": {"key": "k", "ttl": "10m", "mode": "extend"}})), None);
+    let first = m.trigger("a");
+    m.run(Command::RaiseLevel { to: Level::V20 });
+    assert_eq!(m.trigger("a"), first);
+    let lease = claim_all(&mut m)[0];
+    give_up(&mut m, lease);
+    let job = m.trigger("a");
+    assert_eq!(ids(&claim_all(&mut m)), [job]);
+    assert_intact(&m);
+}
+
+#[test]
 fn a_failure_frees_its_dedup_key() {
     let mut m = Machine::new();
     m.create("a", task_with(json!({"dedup": {"key": "k", "ttl": "10m"}})), None);
