@@ -33,6 +33,7 @@ macro_rules! node_commands {
             | Command::StartDelayed { .. }
             | Command::EventStep { .. }
             | Command::ClusterStep(_)
+            | Command::Group { .. }
     };
 }
 

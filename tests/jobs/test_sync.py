@@ -446,18 +446,34 @@ class SeveralAtOnce(SyncCase):
         self.sync_on_all_nodes(request(old, removed="pause"))
         self.assertEqual(self.tasks("state"), {**dict.fromkeys(old, "active"), "x": "paused"})
 
+    def sync_at_once(self, *codes):
+        """Sends each code to another node at the same time, and repeats it after a conflict."""
+
+        def sync(node, code):
+            wait_for("a sync without a conflict", lambda: node.send("POST", self.sync_path, request(code))[0] == 200)
+
+        with ThreadPoolExecutor(len(codes)) as threads:
+            list(threads.map(sync, self.nodes, codes))
+
+    def test_a_new_name_starts_when_the_former_stops_although_another_sync_edits_that(self):
+        numbers = range(40)
+        self.sync({f"old-{number}": YEARLY for number in numbers})
+        edited = {f"old-{number}": {**YEARLY, "priority": 1} for number in numbers}
+        new = {f"new-{number}": {**YEARLY, "former_names": [f"old-{number}"]} for number in numbers}
+        self.sync_at_once(edited, new)
+        for number in numbers:
+            created_at = self.get(f"tasks/new-{number}/versions/1")["at"]
+            path = f"tasks/old-{number}/versions"
+            versions = [self.get(f"{path}/{item['version']}") for item in self.get(path)["items"]]
+            self.assertIn(created_at, [version["at"] for version in versions if not version.get("schedules")])
+
     def test_one_name_fires_after_a_rename_and_its_rollback_at_once(self):
         numbers = range(20)
         old = {f"old-{number}": YEARLY for number in numbers}
         new = {f"new-{number}": {**YEARLY, "former_names": [f"old-{number}"]} for number in numbers}
         self.sync(old)
-
-        def sync(node, code):
-            wait_for("a sync without a conflict", lambda: node.send("POST", self.sync_path, request(code))[0] == 200)
-
         for _ in range(3):
-            with ThreadPoolExecutor(2) as threads:
-                list(threads.map(sync, self.nodes, (old, new)))
+            self.sync_at_once(old, new)
             states = self.tasks("state")
             firing = [int(name.split("-")[1]) for name in self.scheduled() if states[name] == "active"]
             self.assertCountEqual(firing, numbers)

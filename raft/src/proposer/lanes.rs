@@ -120,7 +120,7 @@ fn actor_bytes(commands: &[Command]) -> usize {
 
 /// Returns the namespace of a proposal, which all its commands share. It is empty for the cluster's internal commands.
 fn namespace_of(commands: &[Command]) -> Arc<str> {
-    let namespace = commands.first().and_then(Command::audit_action).and_then(|deed| deed.namespace);
+    let namespace = commands.last().and_then(Command::audit_action).and_then(|deed| deed.namespace);
     namespace.unwrap_or_default().into()
 }
 

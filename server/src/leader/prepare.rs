@@ -363,7 +363,7 @@ impl Preparer {
 impl Prepare for Preparer {
     fn prepare(&self, view: &View, time: Timestamp, commands: Vec<Command>) -> Result<Prepared, Rejection> {
         let mut proposal = Preparation { view, time, settled: Vec::new() };
-        let is_single = commands.len() == 1;
+        let is_indivisible = is_group(&commands)? || commands.len() == 1;
         let mut ready = Vec::with_capacity(commands.len() + 1);
         let mut rejected = Vec::new();
         for (index, mut command) in commands.into_iter().enumerate() {
@@ -372,7 +372,7 @@ impl Prepare for Preparer {
             self.access.spare_backups(view, time, &mut command);
             match prepared {
                 Ok(()) => ready.push(command),
-                Err(rejection) if is_single => return Err(rejection),
+                Err(rejection) if is_indivisible => return Err(rejection),
                 // The other commands of a batch are independent.
                 Err(rejection) => rejected.push((index, rejection)),
             }
@@ -395,6 +395,15 @@ impl Prepare for Preparer {
                 | Command::DeleteTask(_)
         );
         !computes_occurrences
+    }
+}
+
+/// Returns whether a proposal is a group. Rejects a group that has lost a command, which would take in the next proposal.
+fn is_group(proposal: &[Command]) -> Result<bool, Rejection> {
+    match proposal.first().map(Command::inner) {
+        Some(Command::Group { commands }) if commands + 1 == proposal.len() => Ok(true),
+        Some(Command::Group { .. }) => Err(Rejection::new(Code::InvalidField, "a part of the write is invalid")),
+        _ => Ok(false),
     }
 }
 

@@ -37,6 +37,20 @@ fn invalid_command_does_not_fail_its_batch() {
 }
 
 #[test]
+fn a_group_is_prepared_whole_or_rejected() {
+    let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
+    let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));
+    let now = Timestamp::from_millis(1_000_000_000_000);
+    let group = || Command::Group { commands: 2 };
+    let good = || create("good", Schedule::Every(Millis(90_000)));
+    let bad = create("bad", Schedule::Every(Millis(1)));
+    let rejection = |commands| preparer.prepare(&store.view(), now, commands).err().map(|rejection| rejection.code);
+    assert_eq!(rejection(vec![group(), good(), good()]), None);
+    assert_eq!(rejection(vec![group(), good(), bad]), Some(Code::LimitExceeded));
+    assert_eq!(rejection(vec![group(), good()]), Some(Code::InvalidField));
+}
+
+#[test]
 fn idempotent_replay_skips_validation() {
     let store = Store::open(MemDisk::new().attach()).expect("an empty disk");
     let preparer = Preparer::new(Arc::default(), Auth::default(), Vault::default(), SmallRng::seed_from_u64(1));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Stored, limits};
+use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Rule, Stored, limits};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
@@ -25,7 +25,7 @@ impl Service {
         self.write_after(by, Vec::new(), command).await
     }
 
-    /// Like [`Self::write`], in one entry after other commands. Each takes effect even if another is rejected.
+    /// Like [`Self::write`], after other commands in one entry. From level 20, all of them take effect or none does.
     pub(super) async fn write_after(
         &self,
         by: &Principal,
@@ -33,6 +33,9 @@ impl Service {
         command: Command,
     ) -> ServiceResult<Reply> {
         earlier.push(command);
+        if earlier.len() > 1 && self.level().has(Rule::CommandGroups) {
+            earlier.insert(0, Command::Group { commands: earlier.len() });
+        }
         let mut last = None;
         for reply in self.write_all(by, earlier).await? {
             if let Reply::Rejected(rejection) = reply {

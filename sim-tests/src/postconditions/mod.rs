@@ -16,6 +16,7 @@ mod breakers;
 mod calendars;
 mod effects;
 mod erasure;
+mod groups;
 mod jobs;
 mod journals;
 mod keys;
@@ -50,6 +51,7 @@ use campanile_seam::sim::{Detail, Hint, Row};
 use campanile_store::engine::Family;
 use campanile_store::schema::{NAMES, Subspace};
 
+use self::groups::Group;
 use self::stored::{RawRows, RowView};
 
 /// Tracks the rows that the log has written so far, and checks each new entry against them.
@@ -134,6 +136,7 @@ impl Tracker {
         // that has no effect of its own.
         let advance = (Command::Evaluations { items: Vec::new() }, Reply::Done);
         let advance = is_advanced.then_some((&advance.0, &advance.1));
+        let mut group = Group::default();
         for (command, reply) in entry.commands.iter().zip(replies).chain(advance) {
             let actor = if let Command::By(acting) = command { Some(&acting.by) } else { None };
             let command = command.inner();
@@ -141,8 +144,20 @@ impl Tracker {
             written.stored.keep_changes_of(&self.stored);
             if let Some(level) = self.level {
                 let time = entry.time;
-                Step { index, time, level, command, actor, reply, before: self, written: &written, result: &result }
-                    .check();
+                let step = Step {
+                    index,
+                    time,
+                    level,
+                    command,
+                    actor,
+                    reply,
+                    before: self,
+                    written: &written,
+                    result: &result,
+                };
+                if !group.check(&step) {
+                    step.check();
+                }
             }
             if let Command::RaiseLevel { to } = command
                 && *to >= Level::OLDEST_SERVED

@@ -48,7 +48,8 @@ pub(super) struct Apply<'a> {
     pub index: u64,
     /// The entry's timestamp. Handlers must use no other clock.
     pub time: Timestamp,
-    next_position: u32,
+    /// How many log positions the entry has allocated so far.
+    pub next_position: u32,
     /// The log position behind [`Apply::shared_token`], once allocated.
     pub shared_position: Option<LogPosition>,
     /// How many waiting runs this entry has admitted because a limit was raised or a rate slot came due: see
@@ -129,11 +130,6 @@ impl<'a> Apply<'a> {
             self.next_position += 1;
         }
         position
-    }
-
-    /// Returns how many log positions the entry has allocated so far.
-    pub fn positions_allocated(&self) -> u32 {
-        self.next_position
     }
 
     pub fn emit(&mut self, effect: Effect) {

@@ -76,6 +76,7 @@ impl<'a> Apply<'a> {
             Command::StartDelayed { timers } => self.start_delayed(timers),
             Command::MoveRun { namespace, run } => self.move_run(namespace, *run),
             Command::RescheduleRun { namespace, run, due } => self.reschedule_run(namespace, *run, *due),
+            Command::Group { .. } => Ok(Reply::Done),
             Command::By(request) => return self.apply_authenticated(request),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::ReplaceFileToken { name, retired, current } => self.replace_file_token(name, **retired, **current),

@@ -19,6 +19,7 @@ mod correction;
 mod dispatch;
 mod events;
 mod functions;
+mod groups;
 mod limits;
 mod notice;
 pub(crate) mod offline;
@@ -41,7 +42,9 @@ use std::sync::Arc;
 use work::queues;
 use work::workers;
 
-use campanile_model::{Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, TaskId, Timestamp};
+use campanile_model::{
+    Command, Entry, Inbox, Level, Namespace, NodeId, NodeState, Reply, ShardTable, TaskId, Timestamp,
+};
 
 use crate::database::Database;
 use crate::effect::{Activity, Effect, Effects};
@@ -78,6 +81,7 @@ struct PendingBatch {
 }
 
 /// Small tables that nearly every command reads, held decoded. Rebuilt from the rows when a database is opened.
+#[derive(Clone)]
 struct StateCache {
     globals: Globals,
     shards: ShardTable,
@@ -109,6 +113,7 @@ struct StateCache {
 }
 
 /// A namespace's row, and whether it has changed since it was written.
+#[derive(Clone)]
 struct CachedNamespace {
     row: Namespace,
     changed: bool,
@@ -160,7 +165,7 @@ impl StateCache {
 }
 
 /// Returns the reply that a command would get as the next entry after a view. Changes nothing.
-pub fn dry_run(view: &crate::View, command: &campanile_model::Command) -> StoreResult<Reply> {
+pub fn dry_run(view: &crate::View, command: &Command) -> StoreResult<Reply> {
     let read = view.read();
     let mut cached = StateCache::load(read)?;
     let mut overlay = Overlay::new(view.level());
@@ -211,13 +216,19 @@ impl Applier {
         #[cfg(madsim)]
         campanile_seam::sim::begin_entry(index);
         apply.record_outage(before)?;
-        let apply_command = |command| {
-            let reply = apply.command(command);
+        let mut replies = Vec::with_capacity(entry.commands.len());
+        let mut group_rejections = Vec::new();
+        for (position, command) in entry.commands.iter().enumerate() {
+            if let Command::Group { commands } = *command.inner() {
+                group_rejections = apply.rejections_of_group(&entry.commands[position..=position + commands])?;
+            }
+            replies.push(match group_rejections.pop() {
+                Some(rejection) => Reply::Rejected(rejection),
+                None => apply.command(command)?,
+            });
             #[cfg(madsim)]
             campanile_seam::sim::uncounted(|| report_command_applied(&apply));
-            reply
-        };
-        let replies = entry.commands.iter().map(apply_command).collect::<StoreResult<Vec<_>>>()?;
+        }
         if !apply.notices.is_empty() {
             apply.advance_workflows()?;
             apply.advance_freed_lines()?;

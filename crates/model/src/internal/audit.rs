@@ -213,6 +213,7 @@ impl Command {
             | Self::StartDelayed { .. }
             | Self::ClusterStep(_)
             | Self::EventStep { .. }
+            | Self::Group { .. }
             | Self::SealTask { .. } => return None,
         };
         Some(AuditAction { did, right, namespace: Some(namespace), to })

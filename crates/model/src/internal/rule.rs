@@ -242,6 +242,8 @@ rules! {
         Erasure,
         /// The pause of a paused task is recorded if it has another reason.
         PausesAddUp,
+        /// The commands of a group take effect together or not at all.
+        CommandGroups,
     }
 }
 

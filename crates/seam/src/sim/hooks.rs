@@ -175,6 +175,23 @@ pub fn record_row(row: Row) {
     ROWS.with_borrow_mut(|rows| rows.push(row));
 }
 
+/// Discards the rows that are recorded during its life, because they belong to a trial.
+pub struct Unrecorded {
+    earlier_rows: usize,
+}
+
+impl Unrecorded {
+    pub fn begin() -> Self {
+        Self { earlier_rows: ROWS.with_borrow(Vec::len) }
+    }
+}
+
+impl Drop for Unrecorded {
+    fn drop(&mut self) {
+        ROWS.with_borrow_mut(|rows| rows.truncate(self.earlier_rows));
+    }
+}
+
 /// Passes an entry and its rows to the observer. The state machine calls this right after it applies the entry.
 pub fn end_entry(index: u64, term: u64, entry: &Entry, replies: &[Reply]) {
     let rows = ROWS.take();

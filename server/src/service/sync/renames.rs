@@ -118,7 +118,6 @@ impl Syncer<'_> {
             warnings.extend(queue_warning(former, definition.spec()));
             self.end_jitter(former).await?;
             let request = || self.put_request(&former.state.name, definition.clone(), Some(former));
-            // The task would start even if its former name's write were refused.
             stopped.push(self.dry_run(request()).await?);
             stops.push(Command::PutTask(Box::new(Put::new(request(), self.service.clock.now()).command)));
         }

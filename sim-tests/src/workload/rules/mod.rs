@@ -34,6 +34,7 @@ pub use late::LateCommands;
 pub const NAMESPACES: [&str; 2] = ["rules", "rules-deleted"];
 /// The generator reads the live runs again after this many commands, so some of its commands are stale.
 const COMMANDS_PER_READ: u64 = 12;
+const COMMANDS_PER_GROUP: u64 = 50;
 const COMMANDS_PER_WORKFLOW_CHECK: u64 = 60;
 const COMMANDS_PER_INTEGRITY_CHECK: u64 = 300;
 /// With more live runs than this, the generator starts none.
@@ -124,6 +125,9 @@ impl Generator {
                 self.read_live_runs()?;
                 self.try_guard().await?;
             }
+            if self.count.is_multiple_of(COMMANDS_PER_GROUP) {
+                self.propose_group().await?;
+            }
             if self.count.is_multiple_of(COMMANDS_PER_WORKFLOW_CHECK) {
                 self.check_workflows()?;
             }
@@ -148,6 +152,16 @@ impl Generator {
         match self.replica.propose(Lane::Backlog, vec![command]).await {
             Ok(mut replies) => Ok(replies.remove(0)),
             Err(ProposeError::Rejected(rejection)) => Ok(Reply::Rejected(rejection)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Proposes two changes of tasks as a group.
+    async fn propose_group(&mut self) -> anyhow::Result<()> {
+        let (Some(first), Some(second)) = (self.change_task(), self.put_task()) else { return Ok(()) };
+        let group = vec![Command::Group { commands: 2 }, self.with_caller(first), self.with_caller(second)];
+        match self.replica.propose(Lane::Backlog, group).await {
+            Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

@@ -64,7 +64,7 @@ impl<'d, 'a> Driver<'d, 'a> {
         self.is_paused = self.run.paused || self.has_paused_ancestor()?;
         let mut work = 0;
         let mut has_more = self.run.phase < Phase::Done;
-        while has_more && work < max_work && self.apply.positions_allocated() < MAX_POSITIONS {
+        while has_more && work < max_work && self.apply.next_position < MAX_POSITIONS {
             let bytes = self.apply.overlay.bytes();
             has_more = self.work_once()? && self.run.phase < Phase::Done;
             work += 1 + ((self.apply.overlay.bytes() - bytes) / BYTES_PER_WORK) as u32;

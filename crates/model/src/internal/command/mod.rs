@@ -371,6 +371,11 @@ pub enum Command {
         cancel: Vec<RunId>,
         erase: Vec<RunId>,
     },
+    /// Makes a group of the next `commands` commands, which are the rest of its proposal. If one of them would be
+    /// rejected, this command and all of them get that rejection.
+    Group {
+        commands: usize,
+    },
 }
 
 impl Command {
@@ -394,6 +399,7 @@ impl Command {
                 crate::since!(LargerValues)
             }
             Self::EraseRuns { .. } => crate::since!(Erasure),
+            Self::Group { .. } => crate::since!(CommandGroups),
             Self::PutTask(_)
             | Self::PauseTask(_)
             | Self::ResumeTask(_)
@@ -560,6 +566,7 @@ impl Command {
             | Self::ReportMachine { .. }
             | Self::ForgetWorker { .. }
             | Self::RescheduleRun { .. }
+            | Self::Group { .. }
             | Self::ReplaceFileToken { .. } => 2,
         }
     }

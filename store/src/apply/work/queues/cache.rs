@@ -18,6 +18,7 @@ use crate::schema::{self, QueuePosition, Rank, Subspace};
 pub(super) const PREFETCH_RUNS: usize = 16;
 
 /// A queue's row, and the in-memory index of its waiting runs.
+#[derive(Clone)]
 pub(crate) struct CachedQueue {
     pub row: Queue,
     /// Whether this is one worker's private queue: see [`campanile_model::private_queue`].
