@@ -63,7 +63,8 @@ mkdir -p debian root/DEBIAN
 touch debian/control
 programs=(usr/bin/campanile usr/lib/campanile/campanile-sim)
 if ! depends=$(dpkg-shlibdeps -O "${programs[@]}"); then
-    echo "package: Depends omits libraries that no package provides; ship only a binary from \`make package\`" >&2
+    echo "package: no Debian package provides the library above, so the .deb runs only on a machine that has it." \
+        "For other machines, run \`make package\` with Debian's own GCC." >&2
     depends=$(dpkg-shlibdeps -O --ignore-missing-info "${programs[@]}")
 fi
 mv usr etc root/
