@@ -149,6 +149,18 @@ pub(super) fn script_deploys() -> Machine {
     m
 }
 
+/// A rename's group is rejected, and then takes effect.
+pub(super) fn script_rename() -> Machine {
+    let mut m = Machine::new();
+    m.create("old", recurring(), next(60));
+    for version in [2, 1] {
+        let stop = PauseTask { task: named("old"), if_version: Some(version), author: None };
+        let start = m.prepared_put("new", recurring(), PutMode::Create, next(60));
+        m.run_all(vec![Command::Group { commands: 2 }, Command::PauseTask(stop), Command::PutTask(Box::new(start))]);
+    }
+    m
+}
+
 /// A machine reports and takes a run, signs off, and is left out of a broadcast. Another is forgotten.
 pub(super) fn script_machines() -> Machine {
     let (mut m, run) = with_job(&[]);

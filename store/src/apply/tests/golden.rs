@@ -544,7 +544,7 @@ fn script_policies_and_access(t: &mut Transcript) -> [RunId; 2] {
 }
 
 /// Runs the transcript and the other scripts, which together use every command but the steps of a long deletion.
-pub(super) fn all_scripts() -> [Machine; 12] {
+pub(super) fn all_scripts() -> [Machine; 13] {
     [
         record_transcript().m,
         super::workflow_formats::script_workflows(),
@@ -558,6 +558,7 @@ pub(super) fn all_scripts() -> [Machine; 12] {
         super::deploys::script_deploys(),
         super::deploys::script_machines(),
         crate::apply::functions::tests::script_functions(),
+        super::deploys::script_rename(),
     ]
 }
 
