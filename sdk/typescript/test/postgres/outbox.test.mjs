@@ -42,7 +42,9 @@ async function createApp(name, options = {}, decide = passOn) {
     rows,
     /** Waits until this many jobs have run and no row is left, and returns their payloads. */
     async done(count) {
-      await waitFor(`${count} jobs`, async () => jobs.length >= count && (await rows()).length === 0);
+      // Ordered jobs run one at a time, so each has its own deadline.
+      for (let number = 1; number <= count; number++) await waitFor(`job ${number}`, () => jobs.length >= number);
+      await waitFor('an empty outbox', async () => (await rows()).length === 0);
       assert.equal((await app.client.getTask(name)).tally.fired, count);
       return jobs.map(({ payload }) => payload);
     },
