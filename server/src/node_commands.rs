@@ -1,7 +1,8 @@
 //! A pattern for matches over commands. Such matches have no wildcard arm, so that a new command forces a decision in
 //! each of them.
 
-/// Matches the commands that only nodes propose, never on behalf of a client. They need no permission or preparation.
+/// Matches the commands that only nodes create. They need no permission or preparation. The commands in a group are
+/// checked one by one.
 macro_rules! node_commands {
     () => {
         Command::Fire { .. }

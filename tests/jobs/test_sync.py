@@ -4,8 +4,8 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
-from support.case import QUEUE
-from support.harness import unique, wait_for
+from support.case import QUEUE, Case
+from support.harness import BINARY, DEFAULT, unique, wait_for
 from support.jobs import GIVE_UP, SUCCEED, JobCase
 
 YEARLY = {"schedules": [{"cron": "@yearly"}]}
@@ -314,6 +314,18 @@ class Renames(SyncCase):
         self.assertEqual(self.tasks("state"), {"a": "active", "x": "paused"})
         self.checked_sync(new)
         self.assertEqual((self.tasks("state"), self.scheduled()), ({"a": "active", "x": "active"}, ["x"]))
+
+    def test_below_level_20_a_rename_is_refused_and_changes_nothing(self):
+        Case.setUp(self)
+        [self.node] = self.new_cluster("--max-level=19").nodes
+        self.node.start(BINARY)
+        self.node.wait_until_ready()
+        self.path = DEFAULT
+        self.sync_path = f"{DEFAULT}/tasks:sync"
+        fields = {**YEARLY, "jitter": "1h"}
+        self.sync({"a": fields})
+        problem = self.refused_sync("level_too_low", {"x": {**fields, "former_names": ["a"]}})
+        self.assertIn("a rename or its rollback needs feature level 20", problem["detail"])
 
     def test_the_rollback_of_a_rename_warns_once_of_the_new_name(self):
         self.sync({"a": YEARLY})

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use campanile_model::api::{Change, Written};
-use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Rule, Stored, limits};
+use campanile_model::{Authenticated, Code, Command, Due, Level, Millis, Rejection, Reply, Stored, limits};
 use campanile_raft::{Lane, ReadError, RejectedItems};
 
 use super::Service;
@@ -25,7 +25,9 @@ impl Service {
         self.write_after(by, Vec::new(), command).await
     }
 
-    /// Like [`Self::write`], after other commands in one entry. From level 20, all of them take effect or none does.
+    /// Like [`Self::write`], after other commands. All of them take effect or none does.
+    ///
+    /// With earlier commands, the caller must first require the level of `CommandGroups`.
     pub(super) async fn write_after(
         &self,
         by: &Principal,
@@ -33,7 +35,7 @@ impl Service {
         command: Command,
     ) -> ServiceResult<Reply> {
         earlier.push(command);
-        if earlier.len() > 1 && self.level().has(Rule::CommandGroups) {
+        if earlier.len() > 1 {
             earlier.insert(0, Command::Group { commands: earlier.len() });
         }
         let mut last = None;
@@ -141,6 +143,17 @@ impl Service {
         let rejected = RejectedItems::extract(&mut commands, check_names)?;
         let attach_actor = |command| Command::By(Box::new(Authenticated { by: by.actor().clone(), command }));
         Ok(rejected.merge(self.replica.propose(lane, commands.into_iter().map(attach_actor).collect()).await?))
+    }
+
+    /// Fails if the cluster does not reach a feature level within [`LEVEL_TIMEOUT`]. `what` names the operation.
+    pub(super) async fn require_level(&self, required: Level, what: &str) -> ServiceResult<()> {
+        self.wait_for_level(required).await;
+        let level = self.replica.levels().current();
+        if level < required {
+            let message = format!("{what} needs feature level {required}, but the cluster is at {level}");
+            return Err(ServiceError::new(Code::LevelTooLow, message));
+        }
+        Ok(())
     }
 
     /// Waits up to [`LEVEL_TIMEOUT`] for the cluster to reach a feature level.

@@ -39,6 +39,11 @@ impl OtherNames {
         self.formers.is_empty() && self.newer_names.is_empty() && !self.is_rollback
     }
 
+    fn any_to_stop(&self) -> bool {
+        self.formers.iter().any(Stored::fires)
+            || self.newer.iter().any(|newer| newer.state.status == TaskStatus::Active)
+    }
+
     /// Returns the name that the task had before its renames, if it had any.
     pub fn first_name<'a>(&'a self, current: Option<&'a Stored>) -> Option<&'a str> {
         if let Some(current) = current {
@@ -87,6 +92,9 @@ impl Syncer<'_> {
         mut others: OtherNames,
         warnings: &mut Vec<Warning>,
     ) -> ServiceResult<Change> {
+        if others.any_to_stop() {
+            self.service.require_level(campanile_model::since!(CommandGroups), "a rename or its rollback").await?;
+        }
         // A definition that is refused must not stop the schedules of another name.
         self.dry_run(self.put_request(&task.name, task.definition.clone(), current.as_ref())).await?;
         let mut definition = task.definition.clone();
