@@ -19,8 +19,6 @@ use super::simulator::{self, CatalogEntry};
 use crate::exit::EXIT_LIVELOCK;
 use crate::report::Summary;
 
-/// A child that runs longer than this in real time is killed and counts as hung.
-const TIMEOUT: Duration = Duration::from_secs(900);
 /// The environment variable that gives a child its parent's process id.
 const PARENT_PID_VAR: &str = "CAMPANILE_SIM_WAITS";
 /// How much of the end of a failed child's standard error to keep.
@@ -50,16 +48,23 @@ pub struct Trial<'t> {
     pub report: Option<&'t Path>,
     /// Extra environment variables.
     pub environment: &'t [(&'t str, &'t OsStr)],
-    pub limits: Option<Limits>,
+    pub limits: Limits,
 }
 
-/// Resource limits of a child process.
+/// Resource limits of a child process. A child that exceeds a time limit counts as hung.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// CPU time.
     pub cpu_time: Duration,
+    pub real_time: Duration,
     /// Bytes of address space.
     pub memory: Option<u64>,
+}
+
+impl Default for Limits {
+    /// The real time only ends a deadlock. It is long, because a busy machine can give a child little CPU time.
+    fn default() -> Self {
+        Self { cpu_time: Duration::from_mins(15), real_time: Duration::from_hours(2), memory: None }
+    }
 }
 
 /// The result of running one simulation in a child process.
@@ -69,7 +74,7 @@ pub enum TrialResult {
     Completed(Box<Summary>),
     /// The process exited without a verdict.
     Crashed { status: String, stderr: String },
-    /// Simulated time stopped advancing, or the process exceeded `TIMEOUT` or its CPU limit.
+    /// Simulated time stopped advancing, or the process exceeded a time limit.
     Hung,
 }
 
@@ -152,24 +157,28 @@ pub fn in_parallel<T: Sync, R: Send>(
 }
 
 /// A running child process whose output is captured.
-pub struct Process(Child);
+pub struct Process {
+    child: Child,
+    real_time: Duration,
+}
 
 impl Process {
-    pub fn start(mut command: Command, limits: Option<Limits>) -> Result<Self> {
+    pub fn start(mut command: Command, limits: Limits) -> Result<Self> {
         command.env(PARENT_PID_VAR, std::process::id().to_string());
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let child = child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
-        if let Some(Limits { cpu_time, memory }) = limits {
-            // The soft limit comes first and raises SIGXCPU, which lets `wait` tell a timeout from a crash.
-            let seconds = cpu_time.as_secs();
-            let cpu_time = Rlimit { current: Some(seconds), maximum: Some(seconds + 10) };
-            let memory = Rlimit { current: memory, maximum: memory };
-            for (resource, limit) in [(Resource::Cpu, cpu_time), (Resource::As, memory)] {
-                prlimit(Some(Pid::from_child(&child)), resource, limit)
-                    .context("cannot set the resource limits of a child process")?;
-            }
+        let set = |resource, current, maximum| {
+            let limit = Rlimit { current: Some(current), maximum: Some(maximum) };
+            prlimit(Some(Pid::from_child(&child)), resource, limit)
+                .context("cannot set the resource limits of a child process")
+        };
+        // The soft limit comes first and raises SIGXCPU, which lets `wait` tell a timeout from a crash.
+        let seconds = limits.cpu_time.as_secs();
+        set(Resource::Cpu, seconds, seconds + 10)?;
+        if let Some(memory) = limits.memory {
+            set(Resource::As, memory, memory)?;
         }
-        Ok(Self(child))
+        Ok(Self { child, real_time: limits.real_time })
     }
 
     fn wait_for_result(self) -> Result<TrialResult> {
@@ -203,18 +212,18 @@ impl Process {
                 pipe.map_or(Ok(0), |mut pipe| pipe.read_to_end(&mut bytes)).map(|_| bytes)
             })
         };
-        let stdout = reader(self.0.stdout.take().map(|pipe| Box::new(pipe) as _));
-        let stderr = reader(self.0.stderr.take().map(|pipe| Box::new(pipe) as _));
+        let stdout = reader(self.child.stdout.take().map(|pipe| Box::new(pipe) as _));
+        let stderr = reader(self.child.stderr.take().map(|pipe| Box::new(pipe) as _));
         let started = Instant::now();
         let mut pause = Duration::from_millis(1);
         let status = loop {
-            if let Some(status) = self.0.try_wait().context("cannot wait for a child process")? {
+            if let Some(status) = self.child.try_wait().context("cannot wait for a child process")? {
                 let cpu_exceeded = status.signal() == Some(Signal::XCPU.as_raw());
                 break (!cpu_exceeded).then_some(status);
             }
-            if started.elapsed() > TIMEOUT {
-                self.0.kill().context("cannot kill a child process")?;
-                self.0.wait().context("cannot wait for a child process")?;
+            if started.elapsed() > self.real_time {
+                self.child.kill().context("cannot kill a child process")?;
+                self.child.wait().context("cannot wait for a child process")?;
                 break None;
             }
             thread::sleep(pause);

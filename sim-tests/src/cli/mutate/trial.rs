@@ -19,6 +19,8 @@ use crate::cli::child::{Limits, Process, Simulator, Trial, TrialResult};
 /// A mutant counts as hung after this multiple of the CPU time of the slowest run without a mutant.
 const CPU_LIMIT_FACTOR: u32 = 10;
 const MIN_CPU_LIMIT: Duration = Duration::from_secs(20);
+/// Ends a mutant that waits forever.
+const REAL_TIME_LIMIT: Duration = Duration::from_mins(15);
 /// The address space limit, which stops a runaway mutant from using all memory.
 const MEMORY_LIMIT: u64 = 6 << 30;
 
@@ -80,7 +82,7 @@ impl Trials<'_> {
         let chosen = id.to_string();
         for seed in seeds {
             let environment = [(MUTANT_VAR, chosen.as_ref())];
-            let trial = Trial { seed: *seed, environment: &environment, limits: Some(limits), ..Trial::default() };
+            let trial = Trial { seed: *seed, environment: &environment, limits, ..Trial::default() };
             let result = self.simulator.run(&trial)?;
             if !result.passed() {
                 return Ok(Some(Catch { seed: *seed, by: result.failed_checks(), why: result.describe() }));
@@ -92,7 +94,11 @@ impl Trials<'_> {
 
 /// Returns the resource limits for a mutant, given the slowest run without one.
 pub fn limits(slowest: Duration) -> Limits {
-    Limits { cpu_time: (slowest * CPU_LIMIT_FACTOR).max(MIN_CPU_LIMIT), memory: Some(MEMORY_LIMIT) }
+    Limits {
+        cpu_time: (slowest * CPU_LIMIT_FACTOR).max(MIN_CPU_LIMIT),
+        real_time: REAL_TIME_LIMIT,
+        memory: Some(MEMORY_LIMIT),
+    }
 }
 
 /// The tests of the product's crates, built from the copy.
@@ -114,7 +120,7 @@ impl Tests {
     /// Runs each suite without a mutant and keeps the tests that pass. Reports the others through `log`.
     pub fn new(programs: Vec<Program>, tree: &Path, mut log: impl FnMut(&str)) -> Result<Self> {
         let mut tests = Self { suites: BTreeMap::new(), tree: tree.to_owned() };
-        let limits = Limits { cpu_time: Duration::from_secs(600), memory: None };
+        let limits = Limits { cpu_time: Duration::from_secs(600), real_time: REAL_TIME_LIMIT, memory: None };
         for program in programs {
             log(&format!("{} of {}", program.target, program.package));
             let mut suite = Suite { program, skipped: Vec::new(), duration: Duration::ZERO };
@@ -161,7 +167,7 @@ impl Tests {
         let mut command = Command::new(&program.path);
         command.current_dir(self.tree.join(&program.package)).env(MUTANT_VAR, id.to_string());
         command.arg("--exact").args(skipped.iter().flat_map(|test| ["--skip", test]));
-        let (status, stdout, _) = Process::start(command, Some(limits))?.wait()?;
+        let (status, stdout, _) = Process::start(command, limits)?.wait()?;
         let Some(status) = status else { return Ok(vec!["endless".into()]) };
         if status.success() {
             return Ok(Vec::new());
