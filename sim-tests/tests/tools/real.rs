@@ -7,10 +7,12 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// A scenario that kills the leader, pauses it and, if the machine allows, isolates it. Nodes run commands, and worker
+/// A scenario that pauses the leader, isolates it if the machine allows, and kills it. Nodes run commands, and worker
 /// processes are killed and paused throughout.
+///
+/// The kill comes last. A busy machine takes seconds to restart a node, and another fault would then leave no majority.
 const SCENARIO: &str = r#"
-name = "kill-pause-isolate"
+name = "pause-isolate-kill"
 span = "16s"
 
 [workload]
@@ -25,19 +27,19 @@ target.http.url = "http://receiver/every-second"
 [[faults]]
 at = "1s"
 for = "4s"
-fault = "kill"
+fault = "pause"
 node = "leader"
 
 [[faults]]
 at = "6s"
 for = "4s"
-fault = "pause"
+fault = "isolate"
 node = "leader"
 
 [[faults]]
 at = "11s"
 for = "4s"
-fault = "isolate"
+fault = "kill"
 node = "leader"
 
 [[faults]]
