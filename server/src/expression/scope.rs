@@ -50,8 +50,15 @@ impl Scope {
         let mut context = Context::with_env(engine.0.clone());
         let meter = Meter::default();
         meter.install(&mut context);
-        let (variables, converted, constants) = Default::default();
-        Self { variables, steps, context, converted, constants, meter, cost: 0 }
+        Self {
+            variables: BTreeMap::new(),
+            steps,
+            context,
+            converted: BTreeSet::new(),
+            constants: BTreeMap::new(),
+            meter,
+            cost: 0,
+        }
     }
 
     /// Returns the entries of `steps`.

@@ -35,8 +35,15 @@ pub fn plan_steps(
     payload: Option<Json>,
     retry: &RetrySteps,
 ) -> StoreResult<RetryPlan> {
-    let (engine, plan, notes) = Default::default();
-    let mut planner = Planner { view, retry, engine, plan, notes, failures: Vec::new(), cost: 0 };
+    let mut planner = Planner {
+        view,
+        retry,
+        engine: Engine::default(),
+        plan: RetryPlan::default(),
+        notes: Notes::default(),
+        failures: Vec::new(),
+        cost: 0,
+    };
     let Ok((from, options)) = view.chains().request((source.context.task, version), retry)? else {
         return Ok(planner.plan);
     };

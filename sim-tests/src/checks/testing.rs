@@ -605,11 +605,19 @@ impl Script {
     /// Appends a sample of the leader's rows: the task and one definition, as modified by `change`.
     pub fn rows(self, index: u64, change: impl FnOnce(&mut Rows)) -> Self {
         let tasks = vec![TaskRows { task: TASK, fired: 0, ranges: 0, versions: 1 }];
-        let (runs, first_key, first_timer, is_lease_first, contradictions) = Default::default();
         let shards = vec![(NodeId(1), u64::from(ShardId::COUNT))];
         let node = NodeId(1);
-        let mut rows =
-            Rows { node, index, tasks, runs, first_key, first_timer, is_lease_first, shards, contradictions };
+        let mut rows = Rows {
+            node,
+            index,
+            tasks,
+            runs: 0,
+            first_key: None,
+            first_timer: None,
+            is_lease_first: false,
+            shards,
+            contradictions: Vec::new(),
+        };
         change(&mut rows);
         self.event(Event::Rows(rows))
     }

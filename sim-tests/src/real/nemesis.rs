@@ -80,7 +80,6 @@ impl<'s> Nemesis<'s> {
     ) -> Self {
         // The membership never changes here, so operators need no peer addresses.
         let operators = Operators::new(recorder.clone(), |_| String::new());
-        let (active, cuts, pending, sequence, lost, omitted, last_progress_us) = Default::default();
         Self {
             machines,
             sandbox,
@@ -90,13 +89,13 @@ impl<'s> Nemesis<'s> {
             operators,
             plan,
             rng,
-            active,
-            cuts,
-            pending,
-            sequence,
-            lost,
-            omitted,
-            last_progress_us,
+            active: BTreeMap::new(),
+            cuts: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            sequence: 0,
+            lost: Vec::new(),
+            omitted: Vec::new(),
+            last_progress_us: 0,
         }
     }
 

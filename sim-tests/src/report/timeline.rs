@@ -239,7 +239,8 @@ fn band(fault: FaultPeriod) -> Band {
 
 fn operations(history: &History, end: u64) -> Vec<Operation> {
     let mut operations: Vec<Operation> = Vec::new();
-    let (mut open, mut operator_calls): (BTreeMap<u64, usize>, BTreeMap<u64, usize>) = Default::default();
+    let mut open: BTreeMap<u64, usize> = BTreeMap::new();
+    let mut operator_calls: BTreeMap<u64, usize> = BTreeMap::new();
     for timed in &history.events {
         match &timed.event {
             Event::Invoke { op, client, node, action } => {

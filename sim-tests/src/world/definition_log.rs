@@ -37,8 +37,16 @@ impl DefinitionLog {
             .chain(workload.definitions.tasks.keys().map(|name| own(definitions::NAMESPACE, name, Owner::Definitions)))
             .chain(workload.workflows.keys().map(|name| own(workflows::NAMESPACE, name, Owner::Workflows)))
             .collect();
-        let (tasks, defined, callbacks, started, ended, step_runs) = Default::default();
-        (!owners.is_empty()).then_some(Self { owners, stand_ins, tasks, defined, callbacks, started, ended, step_runs })
+        (!owners.is_empty()).then_some(Self {
+            owners,
+            stand_ins,
+            tasks: BTreeMap::new(),
+            defined: BTreeSet::new(),
+            callbacks: BTreeMap::new(),
+            started: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            step_runs: BTreeMap::new(),
+        })
     }
 
     pub fn record_changes(&mut self, recorder: &Recorder, applied: &Applied<'_>) {

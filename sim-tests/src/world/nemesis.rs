@@ -93,7 +93,6 @@ impl Nemesis {
         let network = Network::healthy();
         let operator = Handle::current().create_node().name("operator").ip(OPERATOR).build();
         let operators = Operators::new(recorder.clone(), peer_address);
-        let (active, pending, sequence, lost, blocked_links, omitted, faults_ended) = Default::default();
         Self {
             cluster,
             network,
@@ -103,15 +102,15 @@ impl Nemesis {
             recorder,
             exits,
             plan,
-            active,
-            pending,
-            sequence,
-            lost,
+            active: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            sequence: 0,
+            lost: BTreeSet::new(),
             removed: BTreeSet::new(),
             reverted: BTreeSet::new(),
-            blocked_links,
-            omitted,
-            faults_ended,
+            blocked_links: Vec::new(),
+            omitted: BTreeMap::new(),
+            faults_ended: false,
         }
     }
 

@@ -69,9 +69,17 @@ pub(super) fn reader(link: Link, consumer: Consumer, subscription: &Subscription
         Start::Second(second) => (None, Some(second)),
         Start::Offset(next, hash) => (Some(next), hash),
     };
-    let (unacknowledged, gaps, checks) = Default::default();
     let confirm_by = next.and(last).map(|_| Instant::now() + CONFIRMATION);
-    Ok(Box::new(StreamReader { link, consumer, next, last, confirm_by, unacknowledged, gaps, checks }))
+    Ok(Box::new(StreamReader {
+        link,
+        consumer,
+        next,
+        last,
+        confirm_by,
+        unacknowledged: None,
+        gaps: Vec::new(),
+        checks: Checks::default(),
+    }))
 }
 
 struct StreamReader {

@@ -38,8 +38,18 @@ pub struct SourceRow {
 impl SourceRow {
     /// Creates a source that has read nothing.
     pub fn new(spec: SourceSpec, id: LogPosition) -> Self {
-        let (position, details, rejects, error) = Default::default();
-        Self { spec, id, revision: id, position, details, accepted: 0, duplicates: 0, rejected: 0, rejects, error }
+        Self {
+            spec,
+            id,
+            revision: id,
+            position: None,
+            details: Marked::default(),
+            accepted: 0,
+            duplicates: 0,
+            rejected: 0,
+            rejects: Vec::new(),
+            error: None,
+        }
     }
 
     /// Returns the shard whose owner holds the source. The shard's epoch is the fencing token.

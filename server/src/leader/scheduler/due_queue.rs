@@ -38,8 +38,14 @@ pub(crate) struct DueQueue {
 
 impl DueQueue {
     pub fn new(now: Timestamp) -> Self {
-        let (burst, later, throttle, busy) = Default::default();
-        Self { burst, later, credit: Self::full_credit(), throttle, busy, advanced_to: now }
+        Self {
+            burst: VecDeque::new(),
+            later: VecDeque::new(),
+            credit: Self::full_credit(),
+            throttle: BurstThrottle::default(),
+            busy: BusyPeriod::default(),
+            advanced_to: now,
+        }
     }
 
     fn full_credit() -> u32 {

@@ -79,8 +79,17 @@ impl OwnRun<'_> {
 
 impl<'h> Account<'h> {
     pub fn new(history: &'h History) -> Self {
-        let (tasks, runs, arrivals, jobs, stopped, stopped_runs, calendars, events) = Default::default();
-        let mut account = Self { history, tasks, runs, arrivals, jobs, stopped, stopped_runs, calendars, events };
+        let mut account = Self {
+            history,
+            tasks: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            jobs: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+            stopped_runs: BTreeSet::new(),
+            calendars: Calendars::default(),
+            events: Vec::new(),
+        };
         // The run and position of each arrival, by whether it went to a stand-in and by its number.
         let mut numbered: BTreeMap<(bool, u64), (RunId, usize)> = BTreeMap::new();
         let mut is_draining = false;

@@ -90,15 +90,14 @@ impl<'h> Log<'h> {
                         report.violated(t, format!("run {run} has version {version}, which was never written"));
                         continue;
                     };
-                    let (runs, was_interrupted, has_failure) = Default::default();
                     let facts = WorkflowFacts {
                         definition,
                         has_deadline,
                         only_undoes: undoes_child,
-                        runs,
+                        runs: BTreeMap::new(),
                         starts: BTreeMap::new(),
-                        was_interrupted,
-                        has_failure,
+                        was_interrupted: false,
+                        has_failure: false,
                         has_rejection: false,
                         first_undos: Vec::new(),
                         read: None,

@@ -89,7 +89,8 @@ pub struct Failure {
 impl Findings {
     pub fn add(&mut self, trial: &Trial, result: &TrialResult, failure: Option<Failure>) {
         let about = trial.scenario.about.clone();
-        let (mut seconds, mut runs) = Default::default();
+        let mut seconds = 0.0;
+        let mut runs = Vec::new();
         if let TrialResult::Completed(summary) = result {
             seconds = summary.facts.real_ms.unwrap_or_default() as f64 / 1000.0;
             runs = summary.runs.iter().map(RunLine::of).collect();

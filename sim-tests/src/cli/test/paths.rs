@@ -1,7 +1,7 @@
 //! Follows each trial with the ways that its runs did not take: the other value of an `if`, an empty list, a timeout, and
 //! another winner of a race. Each step is failed, cancelled and left without an answer on the first path that reaches it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use campanile_model::api::StepView;
 use campanile_model::{Join, Json, Step, StepState};
@@ -70,8 +70,14 @@ pub struct Explorer<'p> {
 
 impl<'p> Explorer<'p> {
     pub fn new(planner: &'p Planner<'p>) -> Self {
-        let (roots, tried, seen, planned) = Default::default();
-        Self { planner, all: &planner.all, roots, tried, seen, planned }
+        Self {
+            planner,
+            all: &planner.all,
+            roots: BTreeSet::new(),
+            tried: BTreeSet::new(),
+            seen: BTreeSet::new(),
+            planned: BTreeSet::new(),
+        }
     }
 
     pub fn observe(&mut self, summary: &Summary) {
@@ -111,8 +117,14 @@ impl<'p> Explorer<'p> {
         let mut samples = self.planner.samples.clone();
         let sample = samples.0.entry(task.clone()).or_default();
         sample.payload = sample.payload.take().or(payload);
-        let (changes, withheld, forced) = Default::default();
-        let path = Path { root: task.clone(), task: task.clone(), changes, samples, withheld, forced };
+        let path = Path {
+            root: task.clone(),
+            task: task.clone(),
+            changes: Vec::new(),
+            samples,
+            withheld: Vec::new(),
+            forced: BTreeMap::new(),
+        };
         let spec = &self.all.tasks[task];
         let mut trials = self.planner.repeated(&path);
         if spec.target.workflow().is_some() {

@@ -51,7 +51,8 @@ impl BenchWorker {
     /// Does runs one at a time, and counts them in `done`. It names its claims and confirms each run, as the SDKs do.
     /// While there are runs, one call completes a run, confirms the next and claims a third.
     pub async fn work_singly(mut self, done: Arc<AtomicU64>) -> Result<()> {
-        let (mut finished, mut claimed): (Vec<Held>, Vec<Held>) = Default::default();
+        let mut finished: Vec<Held> = Vec::new();
+        let mut claimed: Vec<Held> = Vec::new();
         for number in 0_u64.. {
             let mut request = ClaimRequest::new(self.name.clone(), vec![QUEUE.into()]);
             request.claim_id = Some(number.to_string());

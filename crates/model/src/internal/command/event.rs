@@ -230,22 +230,20 @@ impl SourceRead {
         position: Result<SourcePosition, String>,
     ) -> Self {
         let name = name.to_owned();
-        let (messages, client_id, rejected, gaps, warning, caught_up_in) = Default::default();
-        let (sent_at, behind_since, superseded) = Default::default();
         Self {
             name,
             holder,
             revision,
-            messages,
+            messages: Vec::new(),
             position,
-            client_id,
-            rejected,
-            gaps,
-            warning,
-            caught_up_in,
-            sent_at,
-            behind_since,
-            superseded,
+            client_id: None,
+            rejected: Vec::new(),
+            gaps: Vec::new(),
+            warning: None,
+            caught_up_in: None,
+            sent_at: Vec::new(),
+            behind_since: Timestamp::default(),
+            superseded: Vec::new(),
         }
     }
 }

@@ -335,8 +335,15 @@ fn enumerate(depth: usize, variant: Variant) -> Result<usize, String> {
     let engine = Engine::default();
     enumerate_choices(depth, |choose| {
         let cluster = Cluster::new(Level::NEWEST, &engine, &tasks);
-        let (books, runs, story) = Default::default();
-        let mut order = Order { cluster, books, choose: Some(choose), variant, runs, replaced: None, story };
+        let mut order = Order {
+            cluster,
+            books: Books::default(),
+            choose: Some(choose),
+            variant,
+            runs: Vec::new(),
+            replaced: None,
+            story: Vec::new(),
+        };
         order.play().map_err(|problem| format!("{problem}\n{}", order.story.join("\n")))
     })
 }

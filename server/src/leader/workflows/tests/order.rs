@@ -52,18 +52,17 @@ impl<'o> Order<'o> {
         let Reply::Run(RunReply { run, .. }) = cluster.start(RunSource::Task("order".into()), Some(&payload)) else {
             panic!()
         };
-        let (books, story, promised) = Default::default();
         Self {
             graph,
             cluster,
-            books,
-            story,
+            books: Books::default(),
+            story: Vec::new(),
             run,
             payload,
             repeats: 0,
             may_be_stale: false,
             dead_letter: None,
-            promised,
+            promised: Vec::new(),
             has_ignored_refusal: false,
             has_accepted: false,
             was_complete: false,
