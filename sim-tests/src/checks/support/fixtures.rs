@@ -300,7 +300,7 @@ pub fn final_only_folded(until: i64, folded_until: i64, folded: u64) -> History 
     final_state((folded_until + 1..=until).collect(), folded)
 }
 
-fn final_state(lines: Vec<i64>, folded: u64) -> History {
+pub fn final_state(lines: Vec<i64>, folded: u64) -> History {
     let folded = Tally { fired: folded, ..Tally::default() };
     let tally = Tally { fired: folded.fired + lines.len() as u64, ..Tally::default() };
     let decided_until = Some(at_ms(300_000));

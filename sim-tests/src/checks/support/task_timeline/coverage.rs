@@ -225,7 +225,18 @@ pub fn gaps(timeline: &TaskTimeline) -> (Vec<Gap>, u64) {
         gaps.extend(found);
         compared += count;
     }
+    if are_compacted(timeline, &gaps) {
+        gaps.retain(|gap| !matches!(gap, Gap::Missing { .. }));
+    }
     (gaps, compared)
+}
+
+/// Returns whether the final ledger's compacted count covers the missing occurrences. A dead letter or a live run keeps
+/// its entry while retention removes later ones. `ledger_balance` checks the total.
+fn are_compacted(timeline: &TaskTimeline, gaps: &[Gap]) -> bool {
+    let Some(ledger) = timeline.ledger.filter(|_| !timeline.from_log) else { return false };
+    let missing: u64 = gaps.iter().map(|gap| if let Gap::Missing { count, .. } = gap { *count } else { 0 }).sum();
+    missing + ledger.folded.triggered <= ledger.folded.total()
 }
 
 fn compare(timeline: &TaskTimeline, version: &Version, expected: &[Expected]) -> Vec<Gap> {
