@@ -58,11 +58,7 @@ impl Machines {
 
     /// Returns one client for each node.
     pub fn clients(&self) -> BTreeMap<NodeId, Client> {
-        self.all().into_iter().map(|node| (node, self.client(node))).collect()
-    }
-
-    pub fn client(&self, node: NodeId) -> Client {
-        self.cluster.node(node).client.clone()
+        self.all().into_iter().map(|node| (node, self.cluster.node(node).client.clone())).collect()
     }
 
     pub fn all(&self) -> Vec<NodeId> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use campanile_model::NodeId;
+use campanile_model::{DEFAULT_NAMESPACE, NodeId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -15,6 +15,7 @@ use super::monitor::Monitor;
 use super::sandbox::Sandbox;
 use crate::history::Event;
 use crate::plan::{Candidates, Fault, NodeSelector, PlannedFault, both_ways, one_way};
+use crate::workload::clients;
 use crate::workload::operators::Operators;
 use crate::workload::receiver::Receiver;
 use crate::workload::recorder::Recorder;
@@ -136,7 +137,7 @@ impl<'s> Nemesis<'s> {
         let end = self.time_after(timeout);
         while self.recorder.now() < end {
             if self.monitor.has_converged(nodes, started) {
-                self.record_digests(nodes).await;
+                self.record_digests(nodes).await?;
                 return Ok(true);
             }
             self.run_until(self.time_after(POLL_INTERVAL), "waiting for convergence", progress).await?;
@@ -145,14 +146,17 @@ impl<'s> Nemesis<'s> {
     }
 
     /// Records each node's state digest. Digests at the same index must be equal, or a replica has diverged.
-    pub async fn record_digests(&self, nodes: &[NodeId]) {
+    async fn record_digests(&self, nodes: &[NodeId]) -> Result<()> {
+        let apis = self.machines.apis();
         for &node in nodes {
-            let response = self.machines.client(node).digest().await;
+            // A digest reads the whole state, which can outlast the timeout of the monitor's clients.
+            let response = clients::connect(&apis[&node], DEFAULT_NAMESPACE)?.digest().await;
             self.recorder.record(match response {
                 Ok(digest) => Event::Digest { node, index: digest.index, digest: digest.digest },
                 Err(error) => Event::ObservationFailed { node, what: "its digest".into(), error: error.to_string() },
             });
         }
+        Ok(())
     }
 
     async fn run_until(&mut self, end: u64, phase: &str, progress: &dyn Fn(&str)) -> Result<()> {
