@@ -168,15 +168,17 @@ fn check_dedup_key(step: &Step, run: &Run) {
     let is_taken = |row: &IdempotencyRow| {
         row.expires_at.saturating_sub(campanile_model::Millis(row.fingerprint as u64)) > run.due_at
     };
+    // The retry of a job that was cancelled while it was delayed is delayed too, and starts like any such job.
+    let is_retry = run.retry_of.is_some() && !step.before.delayed.contains_key(&run.id);
     let was_free = match unexpired_row(step, &key).filter(is_taken).map(|row| row.reply) {
         Some(Reply::Run(earlier)) => {
             match step.before.runs.get(&earlier.run).filter(|holder| !holder.state.is_finished()) {
                 Some(earlier) => {
                     let successor = step.new_rows().ended_run(earlier.id).and_then(|earlier| earlier.replaced_by());
                     let has_begun = earlier.has_begun() || earlier.state != campanile_model::RunState::Pending;
-                    mode == DedupMode::Replace && run.retry_of.is_none() && (has_begun || successor == Some(run.id))
+                    mode == DedupMode::Replace && !is_retry && (has_begun || successor == Some(run.id))
                 }
-                None => run.retry_of.is_some() || mode == DedupMode::Replace,
+                None => is_retry || mode == DedupMode::Replace,
             }
         }
         _ => true,
