@@ -94,6 +94,8 @@ struct Outlook {
     is_certain: bool,
     /// The request gives up a result that no undo takes back.
     gives_up_result: bool,
+    /// Its join skips it, but it is an approval that was rejected. Only the joins of its successors see the skip.
+    is_asked_again: bool,
     /// See [`campanile_model::StepHistory::newest_before`]. This includes the step itself.
     newest: Option<RunId>,
 }
@@ -168,6 +170,7 @@ impl Planner<'_> {
                 is_copied: needs.iter().all(|need| need.is_copied),
                 is_certain: is_certain && !step.races && needs.iter().all(|need| need.is_certain),
                 gives_up_result: false,
+                is_asked_again: false,
                 newest: needs.iter().filter_map(|need| need.newest).max(),
             };
             // A step whose join can never hold fails before its `if` is read, and its successors may then run.
@@ -443,7 +446,7 @@ impl Planner<'_> {
         let Some(template) = Template::parse(template).ok().filter(|_| self.cost <= MAX_COST) else { return Ok(None) };
         let references = template.references();
         let known = |name: &String| {
-            let Outlook { result, error, .. } = walk.steps.get(name)?;
+            let Outlook { result, error, .. } = walk.steps.get(name).filter(|outlook| !outlook.is_asked_again)?;
             let (state, output) = result.as_ref().filter(|_| !references.items.contains(name))?;
             Some((name.clone(), Json::of(&Step { state: *state, output, error }).ok()?))
         };

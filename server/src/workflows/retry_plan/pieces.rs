@@ -12,6 +12,7 @@ use super::{OUTLIVED, Outlook, Planner, RELIED_ON, RETRY, Walk, describe, planne
 use crate::workflows::matching::{self, EarlierItem};
 
 const CHILD_REPLACED: &str = "another task has taken the place of its child workflow, and starts from the beginning";
+const ASKED_AGAIN: &str = "it was rejected, so it needs an answer although a step that it needs is skipped";
 
 /// Whether a step or an item is in the retry's plan.
 pub(super) enum Place {
@@ -50,6 +51,7 @@ impl Planner<'_> {
         outlook: &mut Outlook,
     ) -> StoreResult<Vec<Piece>> {
         let was_rejected = records.iter().any(|(_, found)| found.row.history.was_rejected);
+        outlook.is_asked_again = was_rejected && outlook.result.is_some() && walk.run.recovery.options.may_be_stale;
         if let Some(condition) = step.condition.as_deref().filter(|_| outlook.result.is_none() && !was_rejected) {
             match self.evaluate(walk, &Json::from_value(&condition.into()), RETRY, None)?.as_ref().map(Json::as_str) {
                 Some("true") => {}
@@ -154,7 +156,9 @@ impl Planner<'_> {
                 None => lines.push(line),
             }
         }
-        if lines.is_empty() {
+        if outlook.is_asked_again {
+            lines.push(planned_step(walk.prefix.clone() + &step.name, "run", ASKED_AGAIN));
+        } else if lines.is_empty() {
             lines.push(planned_step(
                 walk.prefix.clone() + &step.name,
                 if outlook.result.is_some() { "skip" } else { "run" },
