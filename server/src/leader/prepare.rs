@@ -403,7 +403,7 @@ fn is_group(proposal: &[Command]) -> Result<bool, Rejection> {
     match proposal.first().map(Command::inner) {
         Some(Command::Group { commands }) if commands + 1 == proposal.len() => Ok(true),
         Some(Command::Group { .. }) => {
-            let message = "one of these changes was refused, as for a token in place of a name, so none is made";
+            let message = "one of these changes has a token in place of a name, so none of them is made";
             Err(Rejection::new(Code::InvalidField, message))
         }
         _ => Ok(false),
