@@ -179,7 +179,8 @@ mod tests {
     fn compacted_entries_may_lie_between_kept_ones() {
         assert!(matches!(check(&final_state(vec![1, 3, 5], 2)), Finding::Held { .. }));
         assert!(violation_text(&check(&final_state(vec![1, 3, 5], 1))).contains("in no ledger entry"));
-        assert!(violation_text(&check(&final_state(vec![2, 4, 5], 1))).contains("its ledger accounts for"));
+        assert!(violation_text(&check(&final_state(vec![2, 4, 5], 1))).contains("in no ledger entry"));
+        assert!(matches!(check(&final_state(vec![2, 4, 5], 2)), Finding::Held { .. }));
     }
 
     #[test]

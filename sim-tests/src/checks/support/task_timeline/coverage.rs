@@ -236,7 +236,16 @@ pub fn gaps(timeline: &TaskTimeline) -> (Vec<Gap>, u64) {
 fn are_compacted(timeline: &TaskTimeline, gaps: &[Gap]) -> bool {
     let Some(ledger) = timeline.ledger.filter(|_| !timeline.from_log) else { return false };
     let missing: u64 = gaps.iter().map(|gap| if let Gap::Missing { count, .. } = gap { *count } else { 0 }).sum();
-    missing + ledger.folded.triggered <= ledger.folded.total()
+    missing + compacted_before_oldest(timeline) + ledger.folded.triggered <= ledger.folded.total()
+}
+
+/// Counts the occurrences of the final version that precede the oldest entry of its ledger.
+fn compacted_before_oldest(timeline: &TaskTimeline) -> u64 {
+    let [version] = &timeline.versions[..] else { return 0 };
+    let after = if version.number == 1 { Timestamp::MIN } else { version.at };
+    let until = timeline.checkable_after.min(version.decided_until);
+    let Some(spec) = version.specs.first().filter(|_| after < until) else { return 0 };
+    oracle::occurrences(spec, timeline.anchors(version, spec), after, until).map_or(0, |found| found.len() as u64)
 }
 
 fn compare(timeline: &TaskTimeline, version: &Version, expected: &[Expected]) -> Vec<Gap> {
