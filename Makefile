@@ -32,7 +32,8 @@ VENV = "$$(scripts/venv.sh)"/bin
 # Prints the directory of a program, which it installs if necessary.
 find-program = PYTHONPATH=tests $(VENV)/python -m support.programs
 
-# Release builds link RocksDB and OpenSSL statically. RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
+# Release builds link RocksDB, libstdc++ and OpenSSL statically.
+# RUSTFLAGS, even if empty, replaces the flags of .cargo/local.toml.
 # pkg-config never links a system library statically, so OpenSSL's directory is named.
 STATIC_SSL := $(dir $(firstword $(wildcard /usr/lib/$(shell uname -m)-*/libssl.a)))
 release-env = $(if $(STATIC_SSL),OPENSSL_STATIC=1 OPENSSL_LIB_DIR=$(STATIC_SSL) OPENSSL_INCLUDE_DIR=/usr/include) \

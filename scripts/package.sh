@@ -61,12 +61,8 @@ fi
 # dpkg-shlibdeps only runs next to a debian/control, which may be empty.
 mkdir -p debian root/DEBIAN
 touch debian/control
-programs=(usr/bin/campanile usr/lib/campanile/campanile-sim)
-if ! depends=$(dpkg-shlibdeps -O "${programs[@]}"); then
-    echo "package: no Debian package provides the library above, so the .deb runs only on a machine that has it." \
-        "For other machines, run \`make package\` with Debian's own GCC." >&2
-    depends=$(dpkg-shlibdeps -O --ignore-missing-info "${programs[@]}")
-fi
+# A compiler from outside Debian has its own libgcc, which no package owns. Debian's takes its place.
+depends=$(dpkg-shlibdeps -O --ignore-missing-info usr/bin/campanile usr/lib/campanile/campanile-sim)
 mv usr etc root/
 architecture=$(dpkg --print-architecture)
 # In a Debian version, ~ marks a pre-release.

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Provides a compiled RocksDB for every checkout, in ${CAMPANILE_CACHE:-~/.cache/campanile}.
 #
-#   rocksdb.sh static     compiles the bundled RocksDB for releases if that has not been done, and prints its directory
+#   rocksdb.sh static     compiles the bundled RocksDB for releases if that has not been done, and prints its directory,
+#                         which also has the static libstdc++
 #   rocksdb.sh prebuilt   prints the directory of conda-forge's build of the same version, if micromamba can install it
 #                         and the bundled RocksDB has not been compiled
 #   rocksdb.sh configure  writes .cargo/local.toml, which links conda-forge's build for development, if micromamba can
@@ -38,6 +39,9 @@ install_prebuilt() {
 case ${1:-} in
     static)
         compile
+        # The linker searches this directory first. A release then runs where libstdc++ is older than the compiler's.
+        runtime=$(${CXX:-c++} -print-file-name=libstdc++.a)
+        [ ! -e "$runtime" ] || ln -sf "$runtime" "$static/"
         echo "$static"
         ;;
     prebuilt)
