@@ -15,7 +15,7 @@ RUN --mount=type=cache,target=/root/.cache/campanile \
 FROM debian:bookworm-slim
 # The health check needs curl.
 # A new volume takes its owner from the directory that it is mounted on.
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl libstdc++6 \
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --user-group --home-dir /var/lib/campanile --shell /usr/sbin/nologin campanile \
     && install -d -m 750 -o campanile -g campanile /etc/campanile /var/lib/campanile

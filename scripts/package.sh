@@ -61,7 +61,7 @@ fi
 # dpkg-shlibdeps only runs next to a debian/control, which may be empty.
 mkdir -p debian root/DEBIAN
 touch debian/control
-# A compiler from outside Debian has its own libgcc, which no package owns. Debian's takes its place.
+# A compiler from outside Debian has its own libgcc, which no package owns. The .deb then depends on Debian's libgcc.
 depends=$(dpkg-shlibdeps -O --ignore-missing-info usr/bin/campanile usr/lib/campanile/campanile-sim)
 mv usr etc root/
 architecture=$(dpkg --print-architecture)
