@@ -10,5 +10,6 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
     let out = String::from_utf8_lossy(&demo.stdout);
     let err = String::from_utf8_lossy(&demo.stderr);
     assert!(demo.status.success(), "{}\n{out}\n{err}", demo.status);
+    assert!(out.contains("killed; next on-time fire"), "{out}");
     assert!(out.contains("every occurrence fired exactly once"), "{out}");
 }

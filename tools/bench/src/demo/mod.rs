@@ -130,6 +130,8 @@ async fn run_until(options: DemoOptions, screen: &Screen, end: impl Future<Outpu
         screen.event(format!("the workflow failed its check: {error:#}"));
     }
     let verdict = settle_and_check(&cluster, &receiver, &submissions, screen).await?;
+    // On a slow machine, the new leader may first fire after the workload has stopped.
+    monitor.read_deliveries();
     screen.finish();
     let refused = workload::with(&submissions, |submissions| std::mem::take(&mut submissions.refused));
     summarise(&verdict, &monitor, &refused, &steps);
@@ -171,13 +173,8 @@ async fn monitor_and_kill_leader(
     tokio::pin!(end);
     loop {
         tokio::select! {
-            outcome = &mut end => {
-                outcome?;
-                if let Some((id, _)) = restart {
-                    restart_node(cluster, monitor, screen, id)?;
-                }
-                return Ok(());
-            }
+            // On a slow machine, the end may be due at the same time as the kill, which must come first.
+            biased;
             () = sleep_until_some(trigger_at) => {
                 trigger_at = None;
                 workflow.trigger(screen).await?;
@@ -197,6 +194,13 @@ async fn monitor_and_kill_leader(
                 if let Some((id, _)) = restart.take() {
                     restart_node(cluster, monitor, screen, id)?;
                 }
+            }
+            outcome = &mut end => {
+                outcome?;
+                if let Some((id, _)) = restart {
+                    restart_node(cluster, monitor, screen, id)?;
+                }
+                return Ok(());
             }
             _ = ticks.tick() => {
                 if let Some(event) = monitor.poll().await {

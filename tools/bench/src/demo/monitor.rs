@@ -91,7 +91,8 @@ impl<'a> Monitor<'a> {
         Some(format!("node {leader} is leader in term {}: next on-time fire {took:.0} ms after the kill", self.term))
     }
 
-    fn read_deliveries(&mut self) {
+    /// Adds the deliveries since the last call to the figures.
+    pub fn read_deliveries(&mut self) {
         let new = self.receiver.deliveries_from(self.seen);
         self.seen += new.len();
         for delivery in new {
