@@ -168,7 +168,7 @@ async fn secure_cluster_authenticates_callers_and_nodes() {
 async fn secrets_are_usable_but_never_stored_or_shown_in_clear() {
     // Log at trace level, to catch any leak into the logs.
     let serve_args = ["--exec-allow=/bin/*", "--log=trace", "--snapshot-interval=1s", "--webhook-deny=127.0.0.0/8"];
-    // Each message then takes hundreds of log lines, which is too slow for the default timeouts.
+    // On a busy machine, that logging makes the nodes too slow for the default election timeouts.
     let timeouts = ["--heartbeat=500ms", "--election-min=2s", "--election-max=4s"];
     let serve_args = serve_args.into_iter().chain(timeouts).map(str::to_owned).collect();
     let options = ClusterOptions { serve_args, secure: true, ..ClusterOptions::new(CAMPANILE) };
